@@ -30,8 +30,7 @@ fn main() {
         eprintln!("bench: containers need root");
         std::process::exit(1);
     }
-    let number = |name: &str, default: usize| std::env::var(name).ok().and_then(|text| text.parse().ok()).unwrap_or(default);
-    let (rounds, containers) = (number("BENCH_ROUNDS", 5), number("BENCH_CONTAINERS", 1000));
+    let (rounds, containers) = (support::setting("BENCH_ROUNDS", 5), support::setting("BENCH_CONTAINERS", 1000));
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     let server = Server::start();
     let jobs = runtime.block_on(support::connect(&server));
@@ -46,7 +45,8 @@ fn main() {
     let mut load = Row::new("load when a round began", "", Vec::new());
     for round in 0..rounds {
         load.values.push(support::load());
-        ours.values.push(containers as f64 / runtime.block_on(support::job(&jobs, &format!("many-{round}"), containers, CONCURRENCY)));
+        let manifest = support::manifest(&format!("many-{round}"), containers, CONCURRENCY, "true");
+        ours.values.push(containers as f64 / runtime.block_on(support::job(&jobs, manifest, async {})));
         runc.values.push(200.0 / many(200, |number| run(&bundle, round, number)));
         ctr.values.push(100.0 / many(100, |number| containerd.command(&bundle.join("rootfs"), round, number)));
         // Slurm starts a few a second.

@@ -1,4 +1,4 @@
-//! The first measurements (`make bench`): server start to ready, one-Pod Job latency, an idle server.
+//! One server on its own (`cargo bench --bench spine`): start and restart, the latency of a one-Pod Job, `piecework run`, idleness.
 //!
 //! In: the release binary built by `cargo bench`, busybox from Debian. Out: a report (`support`). Never: a verdict.
 #![allow(clippy::unwrap_used, clippy::disallowed_methods)]
@@ -9,17 +9,28 @@ mod support;
 
 use std::{
     fs,
+    path::Path,
+    process::Command,
     time::{Duration, Instant},
 };
 
 use fixture::Server;
+use futures::{StreamExt, stream};
+use jiff::Timestamp;
+use k8s_openapi::api::{
+    batch::v1::Job,
+    core::v1::{ConfigMap, Pod},
+};
+use kube::{Api, api::LogParams};
 use support::Row;
 
 const STARTS: usize = 10;
-const JOBS: usize = 100;
+const JOBS: usize = 300;
 /// Jobs before the ones that count: they warm the caches.
 const FIRST: usize = 3;
-const IDLE_WINDOW: Duration = Duration::from_secs(20);
+const IDLE_WINDOW: Duration = Duration::from_secs(60);
+/// In the store of a server that starts again.
+const OBJECTS: usize = 100_000;
 
 fn main() {
     if !fixture::is_root() {
@@ -31,32 +42,75 @@ fn main() {
     let server = Server::start();
     rows.extend(idle(&server, "idle server, just started"));
     let jobs = runtime.block_on(support::connect(&server));
-    let mut latencies = Vec::new();
-    for number in 0..JOBS + FIRST {
-        latencies.push(runtime.block_on(support::job(&jobs, &format!("one-{number}"), 1, 1)) * 1000.0);
-    }
-    latencies.drain(..FIRST);
-    latencies.sort_by(f64::total_cmp);
-    let slowest = latencies[latencies.len() * 99 / 100];
-    rows.push(Row::new("one-Pod `true` Job, create to Complete", "ms", latencies));
-    rows.push(Row::new("the same, 99 of a hundred are faster", "ms", vec![slowest]));
+    let to_complete = |name: &str| runtime.block_on(support::job(&jobs, support::manifest(name, 1, 1, "true"), async {}));
+    rows.extend(latencies("one-Pod `true` Job, create to Complete", to_complete));
+    rows.extend(latencies("one-Pod `echo` Job, create to its first output", |name| runtime.block_on(to_first_output(&jobs, name))));
     rows.extend(idle(&server, "idle server, after those Jobs"));
     drop(server);
+    rows.push(Row::new("`piecework run` of a `true` Job, exec to exit", "ms", runs()));
+    rows.push(Row::new(format!("restart with {OBJECTS} objects of 2 KiB, to ready"), "ms", runtime.block_on(restarts())));
     support::report("spine", "one server on its own", &rows);
+}
+
+/// `seconds`: of one Job of that name.
+fn latencies(what: &str, seconds: impl Fn(&str) -> f64) -> [Row; 2] {
+    let mut times: Vec<f64> = (0..JOBS + FIRST).map(|number| seconds(&format!("one-{number}")) * 1000.0).collect();
+    times.drain(..FIRST);
+    times.sort_by(f64::total_cmp);
+    let slow = times[times.len() * 99 / 100];
+    [Row::new(what, "ms", times), Row::new(format!("{what}: 99 of a hundred are faster"), "ms", vec![slow])]
+}
+
+/// Seconds until a container's first line has reached its log: its first instruction was before that.
+async fn to_first_output(jobs: &Api<Job>, name: &str) -> f64 {
+    let pods: Api<Pod> = Api::default_namespaced(jobs.clone().into_client());
+    let (begun, mut log) = (Timestamp::now(), String::new());
+    let read = async {
+        let pod = pods.list_metadata(&Default::default()).await.unwrap().items.remove(0).metadata.name.unwrap();
+        log = pods.logs(&pod, &LogParams { timestamps: true, ..LogParams::default() }).await.unwrap();
+    };
+    support::job(jobs, support::manifest(name, 1, 1, "echo"), read).await;
+    log.trim().parse::<Timestamp>().unwrap().duration_since(begun).as_secs_f64()
+}
+
+fn runs() -> Vec<f64> {
+    let directory = tempfile::tempdir().unwrap();
+    let (data, file) = (directory.path().join("data"), directory.path().join("true.yaml"));
+    fixture::import_busybox(&data);
+    fs::write(&file, support::manifest("one", 1, 1, "true").to_string()).unwrap();
+    let run = |_| {
+        let start = Instant::now();
+        let output = Command::new(fixture::PIECEWORK).args(["run", "--data-dir"]).args([&data, &file]).output().unwrap();
+        assert!(output.status.success(), "{}", fixture::text(&output));
+        start.elapsed().as_secs_f64() * 1000.0
+    };
+    (0..STARTS).map(run).collect()
+}
+
+async fn restarts() -> Vec<f64> {
+    let mut server = Server::start();
+    let maps: Api<ConfigMap> = Api::default_namespaced(support::connect(&server).await.into_client());
+    let create = async |number| {
+        let mut map = ConfigMap { data: Some([("data".into(), "x".repeat(2048))].into()), ..ConfigMap::default() };
+        map.metadata.name = Some(format!("object-{number}"));
+        maps.create(&Default::default(), &map).await.unwrap();
+    };
+    stream::iter(0..OBJECTS).for_each_concurrent(64, &create).await;
+    server.stop();
+    (0..STARTS).map(|_| start_to_ready(&server.data)).collect()
+}
+
+fn start_to_ready(data: &Path) -> f64 {
+    let start = Instant::now();
+    let mut server = Server::start_in(data, &[]);
+    let time = start.elapsed().as_secs_f64() * 1000.0;
+    server.stop();
+    time
 }
 
 fn server_starts() -> Vec<f64> {
     let directory = tempfile::tempdir().unwrap();
-    (0..STARTS)
-        .map(|round| {
-            let data = directory.path().join(round.to_string());
-            let start = Instant::now();
-            let mut server = Server::start_in(&data, &[]);
-            let time = start.elapsed().as_secs_f64() * 1000.0;
-            server.stop();
-            time
-        })
-        .collect()
+    (0..STARTS).map(|round| start_to_ready(&directory.path().join(round.to_string()))).collect()
 }
 
 /// Resident memory and the share of one core that the server uses while nothing happens.

@@ -13,10 +13,8 @@ mod fixture;
 mod support;
 
 use std::{
-    fs,
     future::Future,
     net::TcpListener,
-    path::Path,
     process::{Child, Command, Stdio},
     sync::{
         Arc,
@@ -27,7 +25,7 @@ use std::{
 
 use http::uri::PathAndQuery;
 use piecework_store::{EmbeddedOptions, EmbeddedStore, Expect, Op, Store, Transaction};
-use serde_json::{Value, json};
+use serde_json::json;
 use support::Row;
 use tonic::transport::Channel;
 
@@ -72,20 +70,10 @@ fn object(number: usize) -> Vec<u8> {
     json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata, "data": {"data": "x".repeat(BYTES)}}).to_string().into_bytes()
 }
 
-/// Writes a second of a server and its clients in a process of their own.
 fn through_api_server() -> f64 {
-    let directory = tempfile::tempdir().unwrap();
-    let figures = directory.path().join("figures.json");
-    let status = Command::new(env!("CARGO_BIN_EXE_piecework"))
-        .args(["bench", "writes", "--writes", &WRITES.to_string(), "--clients", &WRITERS.to_string(), "--bytes", &BYTES.to_string()])
-        .args([Path::new("--work-dir"), directory.path(), Path::new("--json"), &figures])
-        .stdout(Stdio::null())
-        .status()
-        .unwrap();
-    assert!(status.success(), "piecework bench writes");
-    let document: Value = serde_json::from_slice(&fs::read(figures).unwrap()).unwrap();
-    let rate = document["rows"].as_array().unwrap().iter().find(|row| row["unit"] == "writes/s").unwrap();
-    rate["values"][0].as_f64().unwrap()
+    let rows =
+        support::piecework_bench(&["writes", &format!("--writes={WRITES}"), &format!("--clients={WRITERS}"), &format!("--bytes={BYTES}")]);
+    rows.iter().find(|row| row.unit == "writes/s").unwrap().values[0]
 }
 
 async fn into_store() -> f64 {

@@ -92,7 +92,7 @@ pub fn large_pages(allowed: bool) {
 }
 
 /// Of all threads since the process began.
-fn processor_time() -> Option<Duration> {
+pub fn processor_time() -> Option<Duration> {
     let usage = getrusage(UsageWho::RUSAGE_SELF).ok()?;
     let microseconds = usage.user_time().num_microseconds() + usage.system_time().num_microseconds();
     Some(Duration::from_micros(microseconds.try_into().ok()?))

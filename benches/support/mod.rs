@@ -3,7 +3,11 @@
 //! In: a server of `tests/fixture`, values of each round. Out: times; a table on stdout, `target/bench/NAME.json`. Never: a verdict.
 #![allow(dead_code)] // Each measurement uses a part.
 
-use std::{fs, time::Instant};
+use std::{
+    fs,
+    process::{Command, Stdio},
+    time::Instant,
+};
 
 use futures::{StreamExt, TryStreamExt};
 use k8s_openapi::api::batch::v1::Job;
@@ -21,14 +25,19 @@ pub async fn connect(server: &Server) -> Api<Job> {
     Api::default_namespaced(kube::Client::try_from(config).unwrap())
 }
 
-/// Seconds from the creation of a Job of `true` containers until its Complete condition was seen; then everything of it is removed.
-pub async fn job(jobs: &Api<Job>, name: &str, completions: usize, parallelism: usize) -> f64 {
-    let job: Job = serde_json::from_value(json!({
+/// A Job of busybox containers.
+pub fn manifest(name: &str, completions: usize, parallelism: usize, program: &str) -> Value {
+    json!({
         "apiVersion": "batch/v1", "kind": "Job", "metadata": {"name": name},
         "spec": {"completions": completions, "parallelism": parallelism, "template": {"spec": {
-            "restartPolicy": "Never", "containers": [{"name": "main", "image": "busybox", "command": ["true"]}]}}}
-    }))
-    .unwrap();
+            "restartPolicy": "Never", "containers": [{"name": "main", "image": "busybox", "command": [program]}]}}}
+    })
+}
+
+/// Seconds from the creation of a Job until its Complete condition was seen. Then `look` is awaited, and everything of the Job removed.
+pub async fn job(jobs: &Api<Job>, manifest: Value, look: impl Future<Output = ()>) -> f64 {
+    let job: Job = serde_json::from_value(manifest).unwrap();
+    let name = job.metadata.name.as_deref().unwrap();
     let start = Instant::now();
     let created = jobs.create(&PostParams::default(), &job).await.unwrap();
     let parameters = WatchParams::default().fields(&format!("metadata.name={name}"));
@@ -40,28 +49,53 @@ pub async fn job(jobs: &Api<Job>, name: &str, completions: usize, parallelism: u
         assert!(!conditions.iter().any(|condition| condition.type_ == "Failed"), "{name} failed");
         seconds = conditions.iter().any(|condition| condition.type_ == "Complete").then(|| start.elapsed().as_secs_f64());
     }
+    look.await;
     let parameters = DeleteParams { propagation_policy: Some(PropagationPolicy::Foreground), ..Default::default() };
     jobs.delete(name, &parameters).await.unwrap();
     while !matches!(events.try_next().await.unwrap(), Some(WatchEvent::Deleted(_))) {}
     seconds.unwrap()
 }
 
+/// A number from the environment.
+pub fn setting(name: &str, default: usize) -> usize {
+    std::env::var(name).map_or(default, |text| text.parse().unwrap())
+}
+
+/// What `piecework bench` measures with these arguments: a server and its clients in a process of their own.
+pub fn piecework_bench(arguments: &[&str]) -> Vec<Row> {
+    let figures = tempfile::NamedTempFile::new().unwrap();
+    let mut command = Command::new(crate::fixture::PIECEWORK);
+    command.arg("bench").args(arguments).arg("--json").arg(figures.path()).stdout(Stdio::null());
+    assert!(command.status().unwrap().success(), "{command:?}");
+    rows_of(&fs::read(figures).unwrap())
+}
+
+/// Of a report in JSON.
+fn rows_of(text: &[u8]) -> Vec<Row> {
+    let document: Value = serde_json::from_slice(text).unwrap();
+    let row = |row: &Value| {
+        let values = row["values"].as_array().unwrap().iter().filter_map(Value::as_f64).collect();
+        Row::new(row["name"].as_str().unwrap(), row["unit"].as_str().unwrap(), values)
+    };
+    document["rows"].as_array().unwrap().iter().map(row).collect()
+}
+
 /// One thing that was measured, once in each round.
 pub struct Row {
     pub name: String,
-    pub unit: &'static str,
+    pub unit: String,
     pub values: Vec<f64>,
 }
 
 impl Row {
-    pub fn new(name: impl Into<String>, unit: &'static str, values: Vec<f64>) -> Self {
-        Row { name: name.into(), unit, values }
+    pub fn new(name: impl Into<String>, unit: &str, values: Vec<f64>) -> Self {
+        Row { name: name.into(), unit: unit.into(), values }
     }
 
     /// Round by round, how often this one's value holds the other's.
     pub fn times(&self, other: &Row) -> Self {
         let values = self.values.iter().zip(&other.values).map(|(ours, theirs)| ours / theirs).collect();
-        Row { name: format!("  {} / {}", self.name, other.name), unit: "x", values }
+        Row { name: format!("  {} / {}", self.name, other.name), unit: "x".into(), values }
     }
 }
 
@@ -83,20 +117,17 @@ pub fn load() -> f64 {
 /// file there.
 pub fn report(name: &str, what: &str, rows: &[Row]) {
     let file = |directory: &str| crate::fixture::repository().join(directory).join(format!("{name}.json"));
-    let before: Value = fs::read(file("benches/figures")).ok().and_then(|text| serde_json::from_slice(&text).ok()).unwrap_or_default();
-    let kept = |row: &Row| -> Option<f64> {
-        let found = before["rows"].as_array()?.iter().find(|kept| kept["name"] == row.name.as_str())?;
-        let values: Vec<f64> = found["values"].as_array()?.iter().filter_map(Value::as_f64).collect();
-        Some(median(&values)).filter(|value| value.is_finite())
-    };
+    let before = fs::read(file("benches/figures")).map(|text| rows_of(&text)).unwrap_or_default();
+    let kept = |row: &Row| before.iter().find(|kept| kept.name == row.name).map(|kept| median(&kept.values));
+    let width = rows.iter().map(|row| row.name.len() + row.unit.len() + 2).max().unwrap_or(0);
     println!("\n{what}");
-    println!("{:<64} {:>10} {:>10} {:>10} {:>4} {:>10} {:>6}", "", "median", "least", "most", "n", "before", "ratio");
+    println!("{:<width$} {:>10} {:>10} {:>10} {:>4} {:>10} {:>6}", "", "median", "least", "most", "n", "before", "ratio");
     for row in rows {
         let (middle, all) = (median(&row.values), sorted(&row.values));
         let (least, most) = (all.first().unwrap_or(&f64::NAN), all.last().unwrap_or(&f64::NAN));
         let label = format!("{}, {}", row.name, row.unit);
         let (then, change) = kept(row).map_or(("-".into(), "-".into()), |then| (format!("{then:.2}"), format!("{:.2}", middle / then)));
-        println!("{label:<64} {middle:>10.2} {least:>10.2} {most:>10.2} {:>4} {then:>10} {change:>6}", all.len());
+        println!("{label:<width$} {middle:>10.2} {least:>10.2} {most:>10.2} {:>4} {then:>10} {change:>6}", all.len());
     }
     let rows: Vec<Value> = rows.iter().map(|row| json!({"name": row.name, "unit": row.unit, "values": row.values})).collect();
     let cores = std::thread::available_parallelism().unwrap().get();

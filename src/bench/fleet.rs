@@ -83,7 +83,7 @@ impl Fleet {
                 max_pods: PODS_PER_NODE,
                 housekeeping: None,
             };
-            let runtime = Arc::new(ScriptedRuntime::new(clock.now()));
+            let runtime = Arc::new(ScriptedRuntime::new(clock.now()).forgetful());
             let client = houses[number as usize % houses.len()].admin();
             agents.push(tokio::spawn(piecework_node::run(options, client, runtime, images.clone(), clock.clone(), stopped.clone())));
         }

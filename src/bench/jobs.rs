@@ -19,6 +19,7 @@ use super::{
     fleet::{Fleet, IMAGE},
     report::{Figure, resident_mebibytes},
 };
+use crate::allocator::processor_time;
 
 pub fn job(name: &str, completions: i32, parallelism: i32, mode: &str) -> anyhow::Result<Job> {
     Ok(serde_json::from_value(json!({
@@ -39,13 +40,22 @@ fn is_complete(job: &Job) -> anyhow::Result<bool> {
 }
 
 /// Follows the Jobs of the namespace from a version on until `wanted` of them are complete.
-pub async fn wait_complete(jobs: &Api<Job>, mut version: String, wanted: usize) -> anyhow::Result<()> {
+pub async fn wait_complete(jobs: &Api<Job>, version: String, wanted: usize) -> anyhow::Result<()> {
+    follow(jobs, version, wanted, &mut |_| {}).await
+}
+
+/// The same; `look` sees every version of them.
+async fn follow(jobs: &Api<Job>, mut version: String, wanted: usize, look: &mut (dyn FnMut(&Job) + Send)) -> anyhow::Result<()> {
     let mut complete: BTreeMap<String, ()> = BTreeMap::new();
     loop {
         let mut events = jobs.watch(&WatchParams::default(), &version).await?.boxed();
         while let Some(event) = events.try_next().await? {
+            if let WatchEvent::Error(status) = &event {
+                bail!("the watch of Jobs has ended: {}", status.message);
+            }
             let (WatchEvent::Added(job) | WatchEvent::Modified(job)) = event else { continue };
             version = job.metadata.resource_version.clone().unwrap_or_default();
+            look(&job);
             if is_complete(&job)? {
                 complete.insert(job.metadata.name.unwrap_or_default(), ());
                 if complete.len() == wanted {
@@ -59,10 +69,17 @@ pub async fn wait_complete(jobs: &Api<Job>, mut version: String, wanted: usize) 
 pub async fn one(fleet: &Fleet, options: &JobOptions) -> anyhow::Result<Vec<Figure>> {
     let jobs: Api<Job> = Api::default_namespaced(fleet.client().await?);
     let job = job("one", options.completions, options.parallelism, "Indexed")?;
-    let begun = Instant::now();
+    let (mut largest_status, mut peak_halfway) = (0, None);
+    let mut look = |job: &Job| {
+        largest_status = largest_status.max(serde_json::to_vec(&job.status).map_or(0, |text| text.len()));
+        if job.status.as_ref().and_then(|status| status.succeeded) >= Some(options.completions / 2) {
+            peak_halfway.get_or_insert_with(|| resident_mebibytes("VmHWM"));
+        }
+    };
+    let (begun, used_before) = (Instant::now(), processor_time().unwrap_or_default());
     let created = jobs.create(&PostParams::default(), &job).await?;
-    wait_complete(&jobs, created.metadata.resource_version.unwrap_or_default(), 1).await?;
-    let time = begun.elapsed();
+    follow(&jobs, created.metadata.resource_version.unwrap_or_default(), 1, &mut look).await?;
+    let (time, used) = (begun.elapsed(), processor_time().unwrap_or_default().saturating_sub(used_before));
     let status = jobs.get_status("one").await?.status.unwrap_or_default();
     if status.succeeded != Some(options.completions) {
         bail!("counted {:?} of {}", status.succeeded, options.completions);
@@ -71,6 +88,9 @@ pub async fn one(fleet: &Fleet, options: &JobOptions) -> anyhow::Result<Vec<Figu
     Ok(vec![
         Figure::new(format!("{what}: create to Complete"), time.as_secs_f64(), "s"),
         Figure::new(format!("{what}: rate"), rate(f64::from(options.completions), time), "Pods/s"),
+        Figure::new(format!("{what}: processor time for each Pod"), 1000.0 / rate(f64::from(options.completions), used), "ms"),
+        Figure::new(format!("{what}: largest status"), largest_status as f64, "bytes"),
+        Figure::new(format!("{what}: peak memory of the first half"), peak_halfway.unwrap_or_default(), "MiB"),
         Figure::new(format!("{what}: peak memory, server and simulated nodes"), resident_mebibytes("VmHWM"), "MiB"),
     ])
 }

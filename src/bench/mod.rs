@@ -3,6 +3,7 @@
 //! In: how much of what. Out: a table on stdout, JSON on request. Never: a verdict; another house than `piecework server` puts together.
 
 mod fleet;
+mod footprint;
 mod jobs;
 mod overload;
 mod report;
@@ -26,6 +27,8 @@ pub enum Measurement {
     Job(JobOptions),
     /// Many Jobs of one Pod each, submitted by several clients over TLS: Jobs per second.
     Jobs(JobsOptions),
+    /// The same Jobs, which are deleted afterwards: what an idle server holds before them and after.
+    Footprint(JobsOptions),
     /// Durable writes of ConfigMaps through the API server over TLS: writes per second.
     Writes(WritesOptions),
     /// Clients that create objects as fast as they can: what somebody else's requests and Jobs take meanwhile.
@@ -145,7 +148,7 @@ pub async fn main(options: BenchOptions) -> anyhow::Result<()> {
     for _ in 0..options.rounds.max(1) {
         let (servers, nodes) = match &options.measurement {
             Measurement::Job(job) => (&job.servers, job.nodes.nodes),
-            Measurement::Jobs(jobs) => (&jobs.servers, jobs.nodes.nodes),
+            Measurement::Jobs(jobs) | Measurement::Footprint(jobs) => (&jobs.servers, jobs.nodes.nodes),
             Measurement::Writes(writes) => (&writes.servers, 0),
             Measurement::Overload(overload) => (&overload.servers, overload.nodes.nodes),
             Measurement::Watches(watches) => {
@@ -157,6 +160,7 @@ pub async fn main(options: BenchOptions) -> anyhow::Result<()> {
         let figures = match &options.measurement {
             Measurement::Job(job) => jobs::one(&fleet, job).await,
             Measurement::Jobs(jobs) => jobs::many(&fleet, jobs).await,
+            Measurement::Footprint(jobs) => footprint::run(&fleet, jobs).await,
             Measurement::Writes(writes) => writes::run(&fleet, writes).await,
             Measurement::Overload(overload) => overload::run(&fleet, overload).await,
             Measurement::Watches(_) => Ok(Vec::new()),

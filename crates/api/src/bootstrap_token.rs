@@ -10,8 +10,8 @@ use base64::{
     engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD},
 };
 use jiff::Timestamp;
+use piecework_json::{Value, json};
 use ring::hmac;
-use serde_json::{Value, json};
 
 use crate::{meta, strategy};
 
@@ -213,8 +213,7 @@ mod tests {
     #[test]
     fn secrets() {
         let encode = |pairs: &[(&str, &str)]| {
-            let data: serde_json::Map<String, Value> =
-                pairs.iter().map(|(name, value)| ((*name).to_owned(), json!(STANDARD.encode(value)))).collect();
+            let data: piecework_json::Map = pairs.iter().map(|(name, value)| ((*name).to_owned(), json!(STANDARD.encode(value)))).collect();
             json!({"type": SECRET_TYPE, "metadata": {"name": "bootstrap-token-abcdef", "namespace": "kube-system"}, "data": data})
         };
         let plain = [("token-id", "abcdef"), ("token-secret", "0123456789abcdef")];

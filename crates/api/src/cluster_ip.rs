@@ -2,7 +2,7 @@
 //!
 //! In: a Service, addresses in use. Out: a free address of the range. Never: a lookup; randomness (the caller brings it).
 
-use serde_json::Value;
+use piecework_json::Value;
 use std::{collections::BTreeSet, net::Ipv4Addr};
 
 /// First address of the range; the Service `default/kubernetes` has the one after it.
@@ -60,7 +60,7 @@ pub fn free(used: &BTreeSet<Ipv4Addr>, random: u32) -> Option<Ipv4Addr> {
 #[allow(clippy::unwrap_used)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use piecework_json::json;
 
     #[test]
     fn the_range_is_used_up_without_a_repetition() {

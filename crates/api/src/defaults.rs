@@ -6,7 +6,7 @@
 
 use crate::{kinds::Kind, quantity};
 use base64::{Engine, engine::general_purpose::STANDARD as BASE64};
-use serde_json::{Map, Value, json};
+use piecework_json::{Map, Text, Value, json};
 
 /// Retries of a Job when nothing is said (seed; spec/jobs.md 2.1).
 pub const BACKOFF_LIMIT: i64 = 6;
@@ -72,13 +72,21 @@ pub fn apply(kind: &Kind, object: &mut Value) {
     }
 }
 
+/// The same for the next version of `old`, which has its defaults. Most writes of Pods and Jobs touch nothing that has any.
+pub fn apply_again(kind: &Kind, new: &mut Value, old: &Value) {
+    let same = matches!(kind.kind, "Pod" | "Job") && new["spec"] == old["spec"] && new["metadata"]["labels"] == old["metadata"]["labels"];
+    if !same {
+        apply(kind, new);
+    }
+}
+
 /// Sets a field that is absent or null. Anything but a map is left alone (the schema refuses it elsewhere). The default becomes a value
 /// only when it is needed: every write comes here several times, and mostly finds everything set.
 fn set(object: &mut Value, field: &str, default: impl Into<Value>) {
     if let Some(map) = object.as_object_mut()
         && map.get(field).is_none_or(Value::is_null)
     {
-        map.insert(field.to_owned(), default.into());
+        map.insert(field, default.into());
     }
 }
 
@@ -87,14 +95,14 @@ fn set_text(object: &mut Value, field: &str, default: &str) {
     if let Some(map) = object.as_object_mut()
         && map.get(field).is_none_or(|value| value.is_null() || value == "")
     {
-        map.insert(field.to_owned(), default.into());
+        map.insert(field, default.into());
     }
 }
 
 /// Adds the amounts of one map of the object that another one lacks.
 fn set_amounts(object: &mut Value, from: &str, to: &str) {
     let Some(amounts) = object[from].as_object().filter(|amounts| !amounts.is_empty()) else { return };
-    let lacking: Vec<(String, Value)> = amounts
+    let lacking: Vec<(Text, Value)> = amounts
         .iter()
         .filter(|(name, _)| object[to][name.as_str()].is_null())
         .map(|(name, amount)| (name.clone(), amount.clone()))
@@ -517,7 +525,7 @@ fn namespace(object: &mut Value) {
     if !name.is_empty() {
         set(&mut object["metadata"], "labels", Map::new());
         if let Some(labels) = object["metadata"]["labels"].as_object_mut() {
-            labels.insert(NAMESPACE_NAME_LABEL.to_owned(), json!(name));
+            labels.insert(NAMESPACE_NAME_LABEL, json!(name));
         }
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! In: an object in one form. Out: the same in the other; there and back changes nothing. Never: a default, a check.
 
-use serde_json::{Map, Value, json};
+use piecework_json::{Map, Value, json};
 
 /// The group of the younger form.
 pub const GROUP: &str = "events.k8s.io";
@@ -44,7 +44,7 @@ fn renamed(event: Value, api_version: &str, name: impl Fn(&str) -> Option<&'stat
             None => other.insert(field, value),
         };
     }
-    other.insert("apiVersion".to_owned(), json!(api_version));
+    other.insert("apiVersion", json!(api_version));
     Value::Object(other)
 }
 

@@ -1,7 +1,7 @@
 //! The objects of the Kubernetes API as values: kinds, schema, decoding, defaults, validation, patches, selectors, tables.
 //!
-//! In: bytes or `serde_json::Value` objects, and the current time as an argument. Out: values, warnings, `Status` errors.
-//! Never: I/O, a clock, randomness, logging, a network or file-system type. An object is a `serde_json::Value` whose shape was
+//! In: bytes or `piecework_json::Value` objects, and the current time as an argument. Out: values, warnings, `Status` errors.
+//! Never: I/O, a clock, randomness, logging, a network or file-system type. An object is a `piecework_json::Value` whose shape was
 //! checked against the schema when it was decoded; typed views (`k8s_openapi`) are deserialised from it where rules need them.
 
 pub mod admission;

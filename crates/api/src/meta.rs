@@ -4,7 +4,7 @@
 
 use std::collections::BTreeSet;
 
-use serde_json::{Map, Value};
+use piecework_json::{Map, Value};
 
 /// `metadata.name`, "" when absent.
 pub fn name(object: &Value) -> &str {
@@ -31,11 +31,11 @@ pub fn finalizers(object: &Value) -> Vec<&str> {
     object["metadata"]["finalizers"].as_array().map(|a| a.iter().filter_map(Value::as_str).collect()).unwrap_or_default()
 }
 /// `metadata.labels`, if any.
-pub fn labels(object: &Value) -> Option<&Map<String, Value>> {
+pub fn labels(object: &Value) -> Option<&Map> {
     object["metadata"]["labels"].as_object()
 }
 /// `metadata.annotations`, if any.
-pub fn annotations(object: &Value) -> Option<&Map<String, Value>> {
+pub fn annotations(object: &Value) -> Option<&Map> {
     object["metadata"]["annotations"].as_object()
 }
 /// The owner reference with `controller: true`, if any.
@@ -67,7 +67,7 @@ fn text<'a>(object: &'a Value, field: &str) -> &'a str {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use piecework_json::json;
 
     #[test]
     fn owners_are_named_once() {

@@ -4,7 +4,7 @@
 //! randomness (the caller brings it).
 
 use crate::status::FieldError;
-use serde_json::{Value, json};
+use piecework_json::{Value, json};
 use std::{
     collections::{BTreeMap, BTreeSet},
     ops::RangeInclusive,

@@ -31,7 +31,7 @@ pub fn node(pod: &Pod) -> Option<&str> {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
-    use serde_json::{Value, json};
+    use piecework_json::{Value, json};
 
     #[test]
     fn answers() {
@@ -46,7 +46,7 @@ mod tests {
             (json!("n"), json!({"phase": "Failed"}), "Failed", true, false),
         ];
         for (name, status, expected, ended, is) in rows {
-            let pod: Pod = serde_json::from_value(json!({"spec": {"containers": [], "nodeName": name}, "status": status})).unwrap();
+            let pod: Pod = piecework_json::from_value(&json!({"spec": {"containers": [], "nodeName": name}, "status": status})).unwrap();
             assert_eq!((phase(&pod), has_ended(&pod), is_ready(&pod)), (expected, ended, is), "{status}");
             assert_eq!(node(&pod), name.as_str().filter(|name| !name.is_empty()));
         }

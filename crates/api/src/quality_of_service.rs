@@ -3,7 +3,7 @@
 //! In: what each container asks of CPU and memory. Out: the class. Never: a container passed over; init containers count too.
 
 use crate::quantity::Quantity;
-use serde_json::Value;
+use piecework_json::Value;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum QualityOfService {
@@ -61,7 +61,7 @@ impl QualityOfService {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use piecework_json::json;
 
     #[test]
     fn classes() {

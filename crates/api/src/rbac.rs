@@ -3,7 +3,7 @@
 //! In: one ClusterRole and all of them. Out: the rules it should have. Never: a role summed into itself, an order that depends on anything
 //! but names.
 
-use serde_json::Value;
+use piecework_json::Value;
 
 use crate::{meta, selector::LabelSelector};
 
@@ -30,7 +30,7 @@ pub fn aggregated_rules(role: &Value, all: &[&Value]) -> Option<Vec<Value>> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use piecework_json::json;
 
     #[test]
     fn sums_follow_labels() {

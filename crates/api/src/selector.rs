@@ -3,7 +3,7 @@
 //! In: the text of a query parameter or the object form. Out: a value that matches objects. Never: a lookup of other objects.
 
 use crate::{kinds::Kind, names, status::Status};
-use serde_json::{Map, Value};
+use piecework_json::{Map, Value};
 use std::fmt;
 
 /// All requirements must hold; none means every object.
@@ -66,7 +66,7 @@ impl LabelSelector {
     }
 
     /// Whether labels fulfil every requirement. Absent labels are an empty map.
-    pub fn matches(&self, labels: Option<&Map<String, Value>>) -> bool {
+    pub fn matches(&self, labels: Option<&Map>) -> bool {
         self.requirements.iter().all(|r| r.matches(labels.and_then(|l| l.get(&r.key)).and_then(Value::as_str)))
     }
 

@@ -3,8 +3,8 @@
 
 use super::*;
 use crate::kinds::by_kind;
+use piecework_json::json;
 use proptest::prelude::*;
-use serde_json::json;
 
 #[test]
 fn label_selectors_match() {

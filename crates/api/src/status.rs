@@ -3,8 +3,8 @@
 //! In: what went wrong, as values. Out: a finished Status with code, reason, message and details. Never: an HTTP type, a log line.
 
 use crate::kinds::Kind;
+use piecework_json::Value;
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
 use std::{collections::BTreeSet, fmt};
 
 /// The body of every error and of some successes.
@@ -206,7 +206,7 @@ pub(crate) fn in_order(value: &Value, names: &[&str]) -> String {
     match value {
         Value::Array(all) => format!("[{}]", all.iter().map(|one| in_order(one, names)).collect::<Vec<_>>().join(",")),
         Value::Object(fields) => {
-            let known = names.iter().filter_map(|name| Some((*name, fields.get(*name)?.to_string())));
+            let known = names.iter().filter_map(|name| Some((*name, fields.get(name)?.to_string())));
             structure(&known.collect::<Vec<_>>())
         }
         other => other.to_string(),

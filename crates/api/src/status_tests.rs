@@ -3,7 +3,7 @@
 
 use super::*;
 use crate::kinds::by_kind;
-use serde_json::json;
+use piecework_json::json;
 
 fn job() -> &'static Kind {
     by_kind("batch/v1", "Job").unwrap()
@@ -71,14 +71,14 @@ fn code_reason_message_and_details_kind() {
         assert_eq!((status.code, status.reason.as_str(), status.message.as_str()), (code, reason, message));
         assert_eq!(status.details.as_ref().map(|d| d.kind.as_str()), kind, "{message}");
         assert_eq!(status.status, "Failure");
-        let back: Status = serde_json::from_value(serde_json::to_value(&status).unwrap()).unwrap();
+        let back: Status = piecework_json::from_value(&piecework_json::to_value(&status).unwrap()).unwrap();
         assert_eq!(back, status);
     }
 }
 
 #[test]
 fn delete_success_is_exactly_the_wire_form() {
-    let value = serde_json::to_value(Status::success(job(), "pi", "U")).unwrap();
+    let value = piecework_json::to_value(Status::success(job(), "pi", "U")).unwrap();
     assert_eq!(
         value,
         json!({"kind": "Status", "apiVersion": "v1", "metadata": {}, "status": "Success",

@@ -18,7 +18,7 @@ use std::{
 
 use http::{HeaderMap, Method, header::USER_AGENT};
 use jiff::Timestamp;
-use serde_json::{Value, json};
+use piecework_json::{Value, json};
 use tokio::sync::mpsc;
 
 use crate::{authentication::Identity, path::Target, start_error::StartError, verb::Verb};
@@ -180,7 +180,7 @@ fn reference(target: &Target) -> Option<Value> {
         ],
         _ => return None,
     };
-    Some(fields.iter().filter(|(_, value)| !value.is_empty()).map(|(field, value)| ((*field).to_owned(), json!(value))).collect())
+    Some(Value::Object(fields.iter().filter(|(_, value)| !value.is_empty()).map(|(field, value)| (*field, json!(value))).collect()))
 }
 
 fn cut(text: &str) -> &str {

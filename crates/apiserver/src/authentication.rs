@@ -12,7 +12,7 @@ use http::{
     header::{AUTHORIZATION, SEC_WEBSOCKET_PROTOCOL},
 };
 use piecework_api::{bootstrap_token::Token, status::Status};
-use serde_json::{Value, json};
+use piecework_json::{Value, json};
 use x509_parser::prelude::{FromDer, X509Certificate};
 
 use crate::{bootstrap_tokens, failure::Outcome, state::State, tokens};

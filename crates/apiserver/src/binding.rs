@@ -8,8 +8,8 @@ use piecework_api::{
     meta,
     status::{FieldError, Status},
 };
+use piecework_json::{Value, json};
 use piecework_store::{Error as StoreError, Expect, Op, Transaction};
-use serde_json::{Value, json};
 
 use crate::{
     admission::topology_labels,
@@ -38,7 +38,7 @@ pub(crate) async fn bind(exchange: &Exchange, namespace: &str, pod: Option<&str>
     create::check_namespace(kind, Some(namespace), &binding)?;
     let target = target(name, &binding)?;
     assign(&exchange.state, kind, namespace, name, target, &binding, options.dry_run).await?;
-    let status = serde_json::to_value(Status::ok(201)).map_err(|error| Status::internal(error.to_string()))?;
+    let status = piecework_json::to_value(Status::ok(201)).map_err(|error| Status::internal(error.to_string()))?;
     Ok(Answer::created(status))
 }
 

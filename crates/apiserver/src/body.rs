@@ -12,7 +12,7 @@ use http::{
 use http_body::Body as _;
 use http_body_util::BodyExt;
 use piecework_api::{decode, kinds::Kind, protobuf, status::Status};
-use serde_json::Value;
+use piecework_json::Value;
 
 use crate::{failure::Outcome, json_fault};
 

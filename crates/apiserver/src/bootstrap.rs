@@ -13,7 +13,7 @@ use piecework_api::{
     kinds::{self, Kind},
     meta,
 };
-use serde_json::{Value, json};
+use piecework_json::{Value, json};
 
 use crate::{
     authentication::Identity,
@@ -124,7 +124,7 @@ pub(crate) async fn cluster_info(state: &Arc<State>, ca_pem: &str) -> Outcome<()
     let (name, namespace) = (bootstrap_token::CLUSTER_INFO, bootstrap_token::CLUSTER_INFO_NAMESPACE);
     let object = json!({
         "apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": name, "namespace": namespace},
-        "data": {bootstrap_token::KUBECONFIG: kubeconfig},
+        "data": {(bootstrap_token::KUBECONFIG): kubeconfig},
     });
     ensure(state, kind, Some(namespace), object).await?;
     repair(state, kind, namespace, name, |config| {

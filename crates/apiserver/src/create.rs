@@ -14,8 +14,8 @@ use piecework_api::{
     strategy::{self, warnings},
     validation,
 };
+use piecework_json::Value;
 use piecework_store::{Error as StoreError, Expect, Op, Transaction};
-use serde_json::Value;
 
 use crate::{
     admission::{self, Review, quota},
@@ -146,7 +146,7 @@ pub(crate) async fn insert_as(
         let mut candidate = if generate || turn.is_some() { object.clone() } else { std::mem::take(&mut object) };
         if generate {
             name = names::generate(&base, state.identifiers.suffix());
-            candidate["metadata"]["name"] = Value::String(name.clone());
+            candidate["metadata"]["name"] = Value::from(name.clone());
         }
         let asked = if generate { &base } else { &name };
         let review = Review { state, by, kind, namespace, asked, old: None, dry_run };
@@ -184,7 +184,7 @@ async fn taken(state: &State, kind: &Kind, namespace: Option<&str>, name: &str, 
 fn reset_metadata(state: &State, kind: &Kind, namespace: Option<&str>, object: &mut Value) -> Outcome<()> {
     check_namespace(kind, namespace, object)?;
     let Some(fields) = object.as_object_mut() else { return Err(Status::bad_request("the body is not an object").into()) };
-    let metadata = fields.entry("metadata").or_insert_with(|| Value::Object(Default::default()));
+    let metadata = fields.get_or_insert_with("metadata", || Value::Object(Default::default()));
     let Some(metadata) = metadata.as_object_mut() else { return Err(Status::bad_request("metadata is not an object").into()) };
     for field in [
         "creationTimestamp",
@@ -197,9 +197,9 @@ fn reset_metadata(state: &State, kind: &Kind, namespace: Option<&str>, object: &
     ] {
         metadata.remove(field);
     }
-    metadata.insert("uid".to_owned(), Value::String(state.identifiers.uid()));
+    metadata.insert("uid", Value::from(state.identifiers.uid()));
     match namespace.filter(|_| kind.namespaced()) {
-        Some(namespace) => metadata.insert("namespace".to_owned(), Value::String(namespace.to_owned())),
+        Some(namespace) => metadata.insert("namespace", Value::from(namespace)),
         None => metadata.remove("namespace"),
     };
     Ok(())

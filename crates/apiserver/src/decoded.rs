@@ -12,8 +12,8 @@ use std::{
 use bytes::Bytes;
 use jiff::Timestamp;
 use piecework_api::{events, kinds::Kind, meta, protobuf};
+use piecework_json::Value;
 use piecework_store::{Change, Entry, Revision};
-use serde_json::Value;
 
 use crate::{deletion, failure::Outcome, keys, state::State};
 
@@ -106,13 +106,14 @@ enum Coming {
 #[derive(Default)]
 pub(crate) struct DecodedObjects(Mutex<Kept>);
 
-/// Lets them grow old until the server is dropped.
+/// Lets them grow old, after the indexes of access have seen them, until the server is dropped.
 pub(crate) fn spawn(state: &Arc<State>) {
     let weak = Arc::downgrade(state);
     tokio::spawn(async move {
         loop {
             tokio::time::sleep(DECODED_INTERVAL).await;
             let Some(state) = weak.upgrade() else { return };
+            state.access.keep_up(&state).await;
             state.decoded.age();
         }
     });
@@ -337,7 +338,7 @@ impl Drop for Announced<'_> {
 mod tests {
     use super::*;
     use piecework_api::kinds;
-    use serde_json::json;
+    use piecework_json::json;
 
     fn entry(revision: Revision, padding: usize) -> Entry {
         let value = json!({"metadata": {"name": "a"}, "data": {"x": "y".repeat(padding)}}).to_string();

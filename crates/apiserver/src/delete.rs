@@ -5,10 +5,11 @@
 use std::sync::Arc;
 
 use axum::body::Body;
+use futures::future::join_all;
 use http::{Response, StatusCode};
 use piecework_api::{admission::priority, kinds::Kind, meta, status::Status};
+use piecework_json::Value;
 use piecework_store::{Error as StoreError, Expect, Op, Transaction};
-use serde_json::Value;
 
 use crate::{
     admission::quota,
@@ -26,6 +27,9 @@ use crate::{
     update::MAX_WRITE_RETRIES,
 };
 
+/// Objects of a collection that are deleted at the same time, and so share a sync.
+pub const DELETIONS_AT_ONCE: usize = 128;
+
 /// What became of the object.
 pub(crate) struct Deleted {
     object: Value,
@@ -41,7 +45,7 @@ pub(crate) async fn delete(exchange: &Exchange, path: &ResourcePath, name: &str,
     let deleted = remove(&exchange.state, kind, path.namespace.as_deref(), name, &options).await?;
     let answer = if deleted.removed && !kind.delete_returns_object {
         let status = Status::success(kind, name, meta::uid(&deleted.object));
-        Answer::ok(serde_json::to_value(status).map_err(|error| Status::internal(error.to_string()))?)
+        Answer::ok(piecework_json::to_value(status).map_err(|error| Status::internal(error.to_string()))?)
     } else {
         Answer::ok(render::one(&exchange.state, kind, deleted.object, representation, &exchange.query)?)
     };
@@ -62,12 +66,17 @@ pub(crate) async fn delete_collection(exchange: &Exchange, path: &ResourcePath, 
     let list_options = list_options::read(&exchange.query, kind, Purpose::List)?;
     let listed = list::collect(&exchange.state, kind, path.namespace.as_deref(), &list_options).await?;
     let mut warnings = Vec::new();
-    for object in &listed.items {
-        let namespace = Some(meta::namespace(object)).filter(|namespace| !namespace.is_empty());
-        match remove(&exchange.state, kind, namespace, meta::name(object), &options).await {
-            Ok(done) => warnings.extend(done.warnings.into_iter().filter(|warning| !warnings.contains(warning)).collect::<Vec<_>>()),
-            Err(Failure::Status(status)) if status.code == 404 => {}
-            Err(failure) => return Err(failure),
+    for objects in listed.items.chunks(DELETIONS_AT_ONCE) {
+        let removals = objects.iter().map(|object| {
+            let namespace = Some(meta::namespace(object)).filter(|namespace| !namespace.is_empty());
+            remove(&exchange.state, kind, namespace, meta::name(object), &options)
+        });
+        for removal in join_all(removals).await {
+            match removal {
+                Ok(done) => warnings.extend(done.warnings.into_iter().filter(|warning| !warnings.contains(warning)).collect::<Vec<_>>()),
+                Err(Failure::Status(status)) if status.code == 404 => {}
+                Err(failure) => return Err(failure),
+            }
         }
     }
     list::answer(exchange, kind, listed, representation, warnings)

@@ -9,7 +9,7 @@ use piecework_api::{
     kinds::Propagation,
     status::{FieldError, Status},
 };
-use serde_json::Value;
+use piecework_json::Value;
 
 use crate::{body, failure::Outcome, query::Query, write_options};
 
@@ -29,17 +29,17 @@ pub(crate) fn read(headers: &HeaderMap, query: &Query, bytes: &Bytes) -> Outcome
         let (value, _) = body::parse(headers, bytes)?;
         return from_value(&value);
     }
-    let mut value = serde_json::Map::new();
+    let mut value = piecework_json::Map::new();
     if let Some(seconds) = query.integer("gracePeriodSeconds")? {
-        value.insert("gracePeriodSeconds".to_owned(), seconds.into());
+        value.insert("gracePeriodSeconds", seconds.into());
     }
     if let Some(policy) = query.text("propagationPolicy") {
-        value.insert("propagationPolicy".to_owned(), policy.into());
+        value.insert("propagationPolicy", policy.into());
     }
     if let Some(orphan) = query.boolean("orphanDependents") {
-        value.insert("orphanDependents".to_owned(), orphan.into());
+        value.insert("orphanDependents", orphan.into());
     }
-    value.insert("dryRun".to_owned(), query.all("dryRun").map(Value::from).collect());
+    value.insert("dryRun", query.all("dryRun").map(Value::from).collect());
     from_value(&Value::Object(value))
 }
 
@@ -82,8 +82,8 @@ pub(crate) fn from_value(value: &Value) -> Outcome<DeleteOptions> {
             Some(Value::String(text)) => Ok(Some(text.clone())),
             Some(_) => Err(wrong(&format!("preconditions.{field}"), "a string")),
         };
-        options.uid = text("uid")?;
-        options.resource_version = text("resourceVersion")?;
+        options.uid = text("uid")?.map(String::from);
+        options.resource_version = text("resourceVersion")?.map(String::from);
     }
     if let Some(values) = present("dryRun") {
         let list_of_strings = || wrong("dryRun", "a list of strings");

@@ -11,7 +11,7 @@ use piecework_api::{
     kinds::{Kind, Propagation},
     meta, strategy,
 };
-use serde_json::{Value, json};
+use piecework_json::{Value, json};
 
 use crate::delete_options::DeleteOptions;
 
@@ -97,7 +97,7 @@ fn mark(kind: &Kind, object: &mut Value, now: Timestamp, grace: i64) {
     let at = now.checked_add(Duration::from_secs(grace.unsigned_abs())).unwrap_or(now);
     let generation = object["metadata"]["generation"].as_i64();
     let metadata = &mut object["metadata"];
-    metadata["deletionTimestamp"] = Value::String(strategy::time(at));
+    metadata["deletionTimestamp"] = Value::from(strategy::time(at));
     if kind.kind == "Namespace" {
         object["status"]["phase"] = json!("Terminating");
         return;
@@ -116,7 +116,7 @@ fn shorten(object: &mut Value, asked: Option<i64>, now: Timestamp) {
     let ends: Option<Timestamp> = metadata["deletionTimestamp"].as_str().and_then(|text| text.parse().ok());
     let sooner = ends.and_then(|ends| ends.checked_sub(Duration::from_secs((before - asked).unsigned_abs())).ok());
     if let Some(sooner) = sooner {
-        metadata["deletionTimestamp"] = Value::String(strategy::time(sooner.max(now)));
+        metadata["deletionTimestamp"] = Value::from(strategy::time(sooner.max(now)));
     }
     let over = sooner.is_some_and(|sooner| sooner < now);
     metadata["deletionGracePeriodSeconds"] = json!(if over { asked.min(1) } else { asked });
@@ -155,7 +155,7 @@ fn set_policy_finalizer(kind: &Kind, object: &mut Value, options: &DeleteOptions
         if finalizers.is_empty() {
             metadata.remove("finalizers");
         } else {
-            metadata.insert("finalizers".to_owned(), json!(finalizers));
+            metadata.insert("finalizers", json!(finalizers));
         }
     }
     warnings

@@ -9,7 +9,7 @@ use piecework_api::{
     kinds::{self, Kind},
     status::Status,
 };
-use serde_json::{Map, Value, json};
+use piecework_json::{Map, Value, json};
 use sha2::{Digest, Sha256};
 
 use crate::{
@@ -235,9 +235,9 @@ fn aggregated_group(group: &str) -> Value {
         .collect();
     let mut metadata = Map::new();
     if !group.is_empty() {
-        metadata.insert("name".to_owned(), json!(group));
+        metadata.insert("name", json!(group));
     }
-    metadata.insert("creationTimestamp".to_owned(), Value::Null);
+    metadata.insert("creationTimestamp", Value::Null);
     json!({"metadata": metadata, "versions": versions})
 }
 

@@ -8,12 +8,13 @@ use std::{
     time::Duration,
 };
 
+use futures::future::join_all;
 use jiff::Timestamp;
 use piecework_api::kinds;
+use piecework_json::Value;
 use piecework_store::{Entry, Error as StoreError, Expect, Op, Transaction};
-use serde_json::Value;
 
-use crate::{failure::Outcome, keys, state::State};
+use crate::{delete::DELETIONS_AT_ONCE, failure::Outcome, keys, state::State};
 
 /// How long an Event is kept after it last happened.
 pub const EVENT_TIME_TO_LIVE: Duration = Duration::from_secs(3600);
@@ -46,7 +47,7 @@ pub(crate) async fn expire(state: &State, now: Timestamp) -> Outcome<usize> {
     events.sort_unstable_by_key(|entry| entry.mod_revision);
     let (surplus, rest) = part_surplus(events, &prefix);
     let too_many = surplus.len();
-    let (mut deleted, mut young) = (0, 0);
+    let (mut deletions, mut young) = (Vec::new(), 0);
     for (number, entry) in surplus.into_iter().chain(rest).enumerate() {
         if number >= too_many && !expired(&keys::decode(kind, &entry)?, now) {
             young += 1;
@@ -55,12 +56,17 @@ pub(crate) async fn expire(state: &State, now: Timestamp) -> Outcome<usize> {
             }
             continue;
         }
-        // One by one: an Event that was counted up meanwhile must not keep the others.
-        let op = Op::Delete { key: entry.key, expect: Expect::Revision(entry.mod_revision) };
-        match state.store.commit(Transaction { ops: vec![op], relaxed: true }).await {
-            Ok(_) => deleted += 1,
-            Err(StoreError::Conflict { .. }) => {}
-            Err(error) => return Err(error.into()),
+        deletions.push(Op::Delete { key: entry.key, expect: Expect::Revision(entry.mod_revision) });
+    }
+    let mut deleted = 0;
+    for some in deletions.chunks(DELETIONS_AT_ONCE) {
+        // A transaction each: an Event that was counted up meanwhile must not keep the others.
+        for outcome in join_all(some.iter().map(|op| state.store.commit(Transaction { ops: vec![op.clone()], relaxed: true }))).await {
+            match outcome {
+                Ok(_) => deleted += 1,
+                Err(StoreError::Conflict { .. }) => {}
+                Err(error) => return Err(error.into()),
+            }
         }
     }
     Ok(deleted)

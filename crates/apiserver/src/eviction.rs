@@ -12,8 +12,8 @@ use piecework_api::{
     selector::LabelSelector,
     status::{Cause, Status},
 };
+use piecework_json::{Value, json};
 use piecework_store::{Error as StoreError, Expect, Op, Transaction};
-use serde_json::{Value, json};
 
 use crate::{
     admission, body, delete,
@@ -51,7 +51,7 @@ pub(crate) async fn evict(exchange: &Exchange, namespace: &str, name: &str, cont
     let Some(kind) = kinds::by_kind("v1", "Pod") else { return Err(Failure::PageNotFound) };
     let eviction = Eviction { exchange, kind, namespace, name };
     eviction.run(&options).await?;
-    let status = serde_json::to_value(Status::ok(201)).map_err(|error| Status::internal(error.to_string()))?;
+    let status = piecework_json::to_value(Status::ok(201)).map_err(|error| Status::internal(error.to_string()))?;
     Ok(Answer::created(status))
 }
 

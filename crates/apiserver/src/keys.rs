@@ -7,9 +7,9 @@ use std::cell::RefCell;
 
 use bytes::Bytes;
 use piecework_api::{defaults, events, kinds::Kind, managed_fields, status::Status};
+use piecework_json::{Map, Value};
 use piecework_store::{Entry, Revision};
 use serde::{Serialize, Serializer, ser::SerializeMap};
-use serde_json::{Map, Value};
 
 use crate::failure::Outcome;
 
@@ -103,7 +103,7 @@ impl Serialize for InOrder<'_> {
 }
 
 /// Metadata without the resourceVersion: written without a copy.
-struct Unversioned<'a>(&'a Map<String, Value>);
+struct Unversioned<'a>(&'a Map);
 
 impl Serialize for Unversioned<'_> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
@@ -127,7 +127,7 @@ pub(crate) fn decode(kind: &Kind, entry: &Entry) -> Outcome<Value> {
 
 pub(crate) fn set_revision(object: &mut Value, revision: Revision) {
     if let Some(metadata) = object.get_mut("metadata").and_then(Value::as_object_mut) {
-        metadata.insert("resourceVersion".to_owned(), Value::String(revision.to_string()));
+        metadata.insert("resourceVersion", Value::from(revision.to_string()));
     }
 }
 
@@ -140,10 +140,10 @@ fn same_without(left: &Value, right: &Value, path: &[&str]) -> bool {
     let (Some(left), Some(right), Some((first, rest))) = (left.as_object(), right.as_object(), path.split_first()) else {
         return path.is_empty() || left == right;
     };
-    let others = |fields: &Map<String, Value>| fields.len() - usize::from(fields.contains_key(*first));
+    let others = |fields: &Map| fields.len() - usize::from(fields.contains_key(first));
     others(left) == others(right)
         && left.iter().filter(|(name, _)| name != first).all(|(name, value)| right.get(name) == Some(value))
-        && same_without(left.get(*first).unwrap_or(&Value::Null), right.get(*first).unwrap_or(&Value::Null), rest)
+        && same_without(left.get(first).unwrap_or(&Value::Null), right.get(first).unwrap_or(&Value::Null), rest)
 }
 
 /// Whether writes of this kind may be acknowledged before they are synced: what is rewritten all the time or only informs.
@@ -156,7 +156,7 @@ pub(crate) fn relaxed(kind: &Kind) -> bool {
 mod tests {
     use super::*;
     use piecework_api::kinds;
-    use serde_json::json;
+    use piecework_json::json;
 
     #[test]
     fn keys_and_bytes() {

@@ -48,6 +48,7 @@ mod options;
 mod patch;
 mod path;
 pub mod pki;
+mod prefilter;
 mod proxy;
 mod query;
 mod render;

@@ -5,8 +5,8 @@
 use axum::body::Body;
 use http::Response;
 use piecework_api::{kinds::Kind, status::Status};
+use piecework_json::{Value, json};
 use piecework_store::{Entry, Error as StoreError, Page, Revision};
-use serde_json::{Value, json};
 
 use crate::{
     aside,
@@ -22,7 +22,7 @@ use crate::{
     state::{Exchange, State},
 };
 
-/// How many entries a limited list with selectors looks at in one read of the store.
+/// How many entries a limited list with selectors looks at in its first read of the store; each further one takes four times as many.
 pub const SELECTOR_CHUNK: usize = 500;
 
 /// Part of a collection at one revision.
@@ -68,12 +68,12 @@ pub(crate) async fn collect(state: &State, kind: &Kind, namespace: Option<&str>,
     let mut start = options.token.as_ref().map(|token| format!("{prefix}{}", token.start));
     let mut at = at;
     let (mut items, mut bytes) = (Vec::new(), 0);
+    let mut chunk = match (options.limit, options.selects_all()) {
+        (0, _) => 0,
+        (limit, true) => limit,
+        (limit, false) => limit.max(SELECTOR_CHUNK),
+    };
     loop {
-        let chunk = match (options.limit, options.selects_all()) {
-            (0, _) => 0,
-            (limit, true) => limit,
-            (limit, false) => limit.max(SELECTOR_CHUNK),
-        };
         let page = state.store.list(&prefix, start.as_deref(), chunk, at).await.map_err(|error| expired(error, options))?;
         at = Some(page.revision);
         let size: usize = page.entries.iter().map(|entry| entry.value.len()).sum();
@@ -93,6 +93,8 @@ pub(crate) async fn collect(state: &State, kind: &Kind, namespace: Option<&str>,
             return Ok(Listed { items, revision: page.revision, token, remaining, bytes });
         }
         start = Some(next.to_string());
+        // Each read counts all that follow it.
+        chunk = chunk.saturating_mul(4);
     }
 }
 
@@ -130,7 +132,7 @@ async fn by_name(state: &State, kind: &Kind, namespace: Option<&str>, name: &str
 /// Adds the matching objects of a page. Out: where the limit was reached, as the index of the first entry not looked at.
 fn take(state: &State, kind: &Kind, page: &Page, options: &ListOptions, items: &mut Vec<Value>) -> Outcome<Option<usize>> {
     let everything = options.selects_all();
-    for (index, entry) in page.entries.iter().enumerate() {
+    for (index, entry) in page.entries.iter().enumerate().filter(|(_, entry)| options.prefilter.may_match(&entry.value)) {
         let object = state.decoded.peek(kind, entry)?;
         if everything || options.matches(kind, &object) {
             items.push(object);

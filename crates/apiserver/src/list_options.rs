@@ -7,10 +7,10 @@ use piecework_api::{
     selector::{FieldSelector, LabelSelector},
     status::{FieldError, Status},
 };
+use piecework_json::Value;
 use piecework_store::Revision;
-use serde_json::Value;
 
-use crate::{continue_token::ContinueToken, failure::Outcome, query::Query, revisions};
+use crate::{continue_token::ContinueToken, failure::Outcome, prefilter::Prefilter, query::Query, revisions};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Purpose {
@@ -28,6 +28,7 @@ pub(crate) enum VersionMatch {
 pub(crate) struct ListOptions {
     pub(crate) labels: LabelSelector,
     pub(crate) fields: FieldSelector,
+    pub(crate) prefilter: Prefilter,
     /// None: not given (or empty).
     pub(crate) revision: Option<Revision>,
     pub(crate) version_match: Option<VersionMatch>,
@@ -57,6 +58,7 @@ pub(crate) fn read(query: &Query, kind: &Kind, purpose: Purpose) -> Outcome<List
     if let Some(text) = query.text("fieldSelector") {
         options.fields = FieldSelector::parse(kind, text)?;
     }
+    options.prefilter = Prefilter::new(&options.labels, &options.fields);
     if let Some(text) = query.text("resourceVersion") {
         options.revision = Some(revisions::parse(text)?);
     }

@@ -9,7 +9,7 @@ use piecework_api::{
     kinds::Kind,
     status::{FieldError, Status},
 };
-use serde_json::Value;
+use piecework_json::Value;
 
 use crate::{
     failure::{Failure, Outcome},
@@ -174,7 +174,7 @@ fn waiting(pod: &str, container: &str, reason: &str) -> Failure {
 #[allow(clippy::unwrap_used)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use piecework_json::json;
 
     #[test]
     fn options_are_checked() {

@@ -5,7 +5,7 @@
 
 use http::{HeaderMap, header::ACCEPT};
 use piecework_api::status::Status;
-use serde_json::Value;
+use piecework_json::Value;
 
 use crate::failure::Outcome;
 

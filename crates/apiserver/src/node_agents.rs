@@ -17,7 +17,7 @@ use hyper_util::{
 };
 use piecework_api::{kinds, status::Status};
 use piecework_causes::with_causes;
-use serde_json::Value;
+use piecework_json::Value;
 
 use crate::{
     decoded::Decoded,
@@ -139,7 +139,7 @@ fn authority(node: &Value) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use piecework_json::json;
 
     #[test]
     fn addresses() {

@@ -10,7 +10,7 @@ use piecework_api::{
     patch::{self, PatchType},
     status::{FieldError, Status},
 };
-use serde_json::Value;
+use piecework_json::Value;
 
 use crate::{
     body, create,
@@ -89,7 +89,7 @@ fn split<'a>(old: &'a Value, patch_type: PatchType, patch: &Value) -> (Value, Ve
     }
     let named = |name: &str| matches!(name, "apiVersion" | "kind" | "metadata") || patch.contains_key(name);
     let part = fields.iter().filter(|(name, _)| named(name)).map(|(name, value)| (name.clone(), value.clone())).collect();
-    (Value::Object(part), fields.keys().map(String::as_str).filter(|name| !named(name)).collect())
+    (Value::Object(part), fields.keys().map(|name| name.as_str()).filter(|name| !named(name)).collect())
 }
 
 /// Adds the fields that stay as they are.
@@ -161,9 +161,9 @@ fn configuration(write: &Write<'_>, options: &WriteOptions, bytes: &[u8]) -> Out
     if meta::name(&value).is_empty()
         && let Some(map) = value.as_object_mut()
     {
-        let metadata = map.entry("metadata").or_insert_with(|| Value::Object(Default::default()));
+        let metadata = map.get_or_insert_with("metadata", || Value::Object(Default::default()));
         if let Some(metadata) = metadata.as_object_mut() {
-            metadata.insert("name".to_owned(), write.name.into());
+            metadata.insert("name", write.name.into());
         }
     }
     let decoded = decode::configuration(kind, value, duplicates, options.validation)?;
@@ -176,7 +176,7 @@ fn configuration(write: &Write<'_>, options: &WriteOptions, bytes: &[u8]) -> Out
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use piecework_json::json;
 
     use super::*;
 

@@ -17,8 +17,8 @@ use piecework_api::{
     status::Status,
 };
 use piecework_causes::with_causes;
+use piecework_json::Value;
 use piecework_streaming::{Incoming, connect_port, negotiation::ask_for_ports};
-use serde_json::Value;
 
 use crate::{
     decoded::Decoded,
@@ -296,7 +296,7 @@ async fn agent(exchange: &Exchange, kind: &Kind, place: &Place<'_>, method: &Met
 #[allow(clippy::unwrap_used)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use piecework_json::json;
 
     #[test]
     fn names_and_ports() {

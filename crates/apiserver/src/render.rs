@@ -10,7 +10,7 @@ use piecework_api::{
     status::{FieldError, Status},
     table,
 };
-use serde_json::{Map, Value, json};
+use piecework_json::{Map, Value, json};
 
 use crate::{decoded::Decoded, failure::Outcome, list::Listed, negotiation::Representation, query::Query, respond::Content, state::State};
 
@@ -41,7 +41,7 @@ pub(crate) fn one(state: &State, kind: &Kind, object: Value, representation: Rep
         Representation::Table { version } => {
             let include = include(query)?;
             let mut metadata = Map::new();
-            metadata.insert("resourceVersion".to_owned(), meta::resource_version(&object).into());
+            metadata.insert("resourceVersion", meta::resource_version(&object).into());
             Ok(table_of(state, kind, &[object], metadata, version, include, true))
         }
     }
@@ -57,11 +57,11 @@ pub(crate) fn stored(state: &State, kind: &Kind, stored: &Arc<Decoded>, represen
 
 pub(crate) fn list(state: &State, kind: &Kind, listed: Listed, representation: Representation, query: &Query) -> Outcome<Value> {
     let mut metadata = Map::new();
-    metadata.insert("resourceVersion".to_owned(), listed.revision.to_string().into());
+    metadata.insert("resourceVersion", listed.revision.to_string().into());
     if let Some(token) = &listed.token {
-        metadata.insert("continue".to_owned(), token.encode().into());
+        metadata.insert("continue", token.encode().into());
         if let Some(remaining) = listed.remaining.filter(|remaining| *remaining > 0) {
-            metadata.insert("remainingItemCount".to_owned(), remaining.into());
+            metadata.insert("remainingItemCount", remaining.into());
         }
     }
     match representation {
@@ -96,7 +96,7 @@ pub(crate) fn table_of(
     state: &State,
     kind: &Kind,
     objects: &[Value],
-    metadata: Map<String, Value>,
+    metadata: Map,
     version: &str,
     include: Include,
     columns: bool,

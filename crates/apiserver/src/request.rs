@@ -160,7 +160,8 @@ pub(crate) async fn handle(state: Arc<State>, request: Request<Body>) -> Respons
 async fn outcome(exchange: &mut Exchange, vouched: Option<Caller>, asked: &Asked, body: Body) -> Outcome<Response<Body>> {
     let limit = deadline::of(&exchange.query);
     let large = aside::is_large(&body);
-    let work = AssertUnwindSafe(aside::run(large, dispatch(exchange, vouched, asked, body))).catch_unwind();
+    // In a box: it has room for every kind of request, and each future around it would hold it twice and move it once more.
+    let work = AssertUnwindSafe(aside::run(large, Box::pin(dispatch(exchange, vouched, asked, body)))).catch_unwind();
     // A watch sends its head at once; a log's head waits for the node agent, which has its own limit. A program in a Pod has as long as it
     // takes.
     let finished =

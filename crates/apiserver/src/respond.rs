@@ -9,8 +9,8 @@ use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode, header};
 use http_body::Body as _;
 use piecework_api::{protobuf, status::Status};
+use piecework_json::Value;
 use serde::Serialize;
-use serde_json::Value;
 
 use crate::{
     decoded::Decoded,
@@ -121,7 +121,7 @@ pub(crate) fn failure(failure: &Failure, headers: &HeaderMap) -> Response<Body> 
 
 fn status_response(status: &Status, headers: &HeaderMap) -> Response<Body> {
     let code = StatusCode::from_u16(status.code).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
-    let mut response = encoded(code, &serde_json::to_value(status).unwrap_or_default(), headers);
+    let mut response = encoded(code, &piecework_json::to_value(status).unwrap_or_default(), headers);
     // Clients retry 429 and 5xx only when this header is there (spec/api.md 6.8).
     if let Some(seconds) = status.details.as_ref().and_then(|details| details.retry_after_seconds) {
         response.headers_mut().insert(header::RETRY_AFTER, HeaderValue::from(seconds));

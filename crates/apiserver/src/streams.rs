@@ -11,11 +11,11 @@ use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, StatusCode, hea
 use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
 use piecework_api::{kinds::Kind, status::Status};
+use piecework_json::Value;
 use piecework_streaming::{
     Purpose, Refusal, copy_frames, negotiate,
     negotiation::{ACCEPTED_STREAM_PROTOCOL_VERSIONS, STREAM_PROTOCOL_VERSION},
 };
-use serde_json::Value;
 use tokio::{
     io::{AsyncRead, AsyncWrite, AsyncWriteExt, copy, copy_bidirectional_with_sizes, sink, split},
     time::timeout,
@@ -172,7 +172,7 @@ fn joined(path: String, pairs: &[String]) -> String {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use piecework_json::json;
 
     use super::*;
     use crate::failure::Failure;

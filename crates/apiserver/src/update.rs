@@ -15,8 +15,8 @@ use piecework_api::{
     strategy::{self, warnings},
     validation,
 };
+use piecework_json::Value;
 use piecework_store::{Error as StoreError, Expect, Op, Revision, Transaction};
-use serde_json::Value;
 
 use crate::{
     admission::{self, Review, quota},
@@ -226,19 +226,19 @@ fn admit(state: &State, write: &Write<'_>, old: &Value, mut new: Value) -> Outco
     }
     let (warnings, errors) = match write.part {
         Part::Main => {
-            defaults::apply(kind, &mut new);
+            defaults::apply_again(kind, &mut new, old);
             let warnings = strategy::prepare_update(kind, &mut new, old);
             (warnings, validation::update(kind, &new, old))
         }
         Part::Status => {
             strategy::prepare_status_update(kind, &mut new, old);
             strategy::date_phase(kind, &mut new, old, state.now());
-            defaults::apply(kind, &mut new);
+            defaults::apply_again(kind, &mut new, old);
             (Vec::new(), validation::status_update(kind, &new, old))
         }
         Part::Approval => {
             strategy::prepare_approval_update(kind, &mut new, old, state.now());
-            defaults::apply(kind, &mut new);
+            defaults::apply_again(kind, &mut new, old);
             (Vec::new(), validation::approval_update(kind, &new, old))
         }
         Part::EphemeralContainers => {

@@ -3,7 +3,7 @@
 //! In: nothing. Out: the version document. Never: another version than nodes tell.
 
 use piecework_api::version::{GIT_VERSION, release};
-use serde_json::{Value, json};
+use piecework_json::{Value, json};
 
 pub(crate) fn document() -> Value {
     let (major, minor) = release();

@@ -7,8 +7,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use piecework_api::{kinds::Kind, protobuf, status::Status};
-use piecework_store::{Change, Revision};
-use serde_json::{Map, Value, json};
+use piecework_json::{Map, Value, json};
+use piecework_store::{Change, Entry, Revision};
 
 use crate::{
     decoded::Decoded,
@@ -69,16 +69,10 @@ impl EventWriter {
     }
 
     fn event(&self, change: &Change) -> Outcome<Option<(&'static str, Arc<Decoded>)>> {
-        let now = match &change.entry {
-            Some(entry) => Some(self.state.decoded.get(self.kind, entry)?).filter(|decoded| self.concerns(&decoded.object)),
-            None => None,
-        };
+        let now = self.selected(change.entry.as_ref())?;
         // The state before is looked at only where it decides: with selectors, and for a deletion.
-        let matched = match &change.previous {
-            Some(_) if self.options.selects_all() => true,
-            Some(entry) => self.concerns(&self.state.decoded.get(self.kind, entry)?.object),
-            None => false,
-        };
+        let previous = change.previous.as_ref();
+        let matched = if self.options.selects_all() { previous.is_some() } else { self.selected(previous)?.is_some() };
         Ok(match (now, matched, &change.previous) {
             (Some(decoded), true, _) => Some(("MODIFIED", decoded)),
             (Some(decoded), false, _) => Some(("ADDED", decoded)),
@@ -87,8 +81,11 @@ impl EventWriter {
         })
     }
 
-    fn concerns(&self, object: &Value) -> bool {
-        self.options.selects_all() || self.options.matches(self.kind, object)
+    /// The object, if there is one and it concerns this watcher.
+    fn selected(&self, entry: Option<&Entry>) -> Outcome<Option<Arc<Decoded>>> {
+        let Some(entry) = entry.filter(|entry| self.options.prefilter.may_match(&entry.value)) else { return Ok(None) };
+        let decoded = self.state.decoded.get(self.kind, entry)?;
+        Ok(Some(decoded).filter(|decoded| self.options.selects_all() || self.options.matches(self.kind, &decoded.object)))
     }
 
     /// A BOOKMARK: the client may start again from `revision`.
@@ -103,7 +100,7 @@ impl EventWriter {
 
     /// An ERROR; the stream ends after it.
     pub(crate) fn error(&self, status: &Status) -> Bytes {
-        self.encode("ERROR", &serde_json::to_value(status).unwrap_or_default()).into()
+        self.encode("ERROR", &piecework_json::to_value(status).unwrap_or_default()).into()
     }
 
     fn line(&mut self, event: &str, object: &Value) -> Vec<u8> {
@@ -112,9 +109,9 @@ impl EventWriter {
             Representation::Metadata { version } => render::metadata_only(object, version),
             Representation::Table { version } => {
                 let mut metadata = Map::new();
-                metadata.insert("resourceVersion".to_owned(), object["metadata"]["resourceVersion"].clone());
+                metadata.insert("resourceVersion", object["metadata"]["resourceVersion"].clone());
                 if let Some(annotations) = object["metadata"].get("annotations").filter(|_| event == "BOOKMARK") {
-                    metadata.insert("annotations".to_owned(), annotations.clone());
+                    metadata.insert("annotations", annotations.clone());
                 }
                 let columns = !std::mem::replace(&mut self.columns_sent, true);
                 render::table_of(&self.state, self.kind, std::slice::from_ref(object), metadata, version, self.include, columns)

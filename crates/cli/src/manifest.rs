@@ -86,13 +86,13 @@ fn parse_yaml(text: &str) -> Result<Vec<Value>, String> {
         }
         // As kubectl reads it: `0644` is octal, `1e3` an integer, and of a key that comes twice the last one counts.
         let options = serde_saphyr::options! { duplicate_keys: serde_saphyr::DuplicateKeyPolicy::LastWins, legacy_octal_numbers: true };
-        let mut value: Value = serde_saphyr::from_str_with_options(&document, options).map_err(|e| {
+        let mut value: piecework_json::Value = serde_saphyr::from_str_with_options(&document, options).map_err(|e| {
             let text = e.to_string();
             let first = text.lines().next().unwrap_or_default();
             format!("not valid YAML: {}", first.strip_prefix("error: ").unwrap_or(first))
         })?;
         piecework_api::decode::whole_numbers(&mut value);
-        documents.push(value);
+        documents.push(Value::from(&value));
     }
     Ok(documents)
 }

@@ -1,11 +1,10 @@
 //! Writes of which only the stored metadata is wanted: decoding a whole Pod costs a controller about as much as the rest of the request.
 //! And what it means when one was refused.
 //!
-//! In: a typed `kube::Api`, what to write. Out: the metadata as stored, or the server's error unchanged. Never: another request than kube's
+//! In: a typed `kube::Api`, what to write. Out: its name and version, or the server's error unchanged. Never: another request than kube's
 //! own methods make.
 
 use http::{HeaderValue, Method, Request, header};
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::{Api, Error, Resource, api::DeleteParams};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use std::fmt::Debug;
@@ -18,17 +17,25 @@ const METADATA: &str = "application/json;as=PartialObjectMetadata;g=meta.k8s.io;
 
 #[derive(Debug, Deserialize)]
 struct Stored {
-    metadata: ObjectMeta,
+    metadata: Written,
+}
+
+/// What a writer does not know of an object until the server has answered.
+#[derive(Debug, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Written {
+    pub name: Option<String>,
+    pub resource_version: Option<String>,
 }
 
 /// Creates the object.
-pub async fn create<K: Resource + Serialize + Clone>(api: &Api<K>, field_manager: &str, object: &K) -> Result<ObjectMeta, Error> {
+pub async fn create<K: Resource + Serialize + Clone>(api: &Api<K>, field_manager: &str, object: &K) -> Result<Written, Error> {
     whole(api, Method::POST, "", field_manager, object).await
 }
 
 /// Replaces the status subresource of `object`, which needs no more than its metadata (all of it: the server takes labels from here) and
 /// the new status.
-pub async fn replace_status<K: Resource + Serialize + Clone>(api: &Api<K>, field_manager: &str, object: &K) -> Result<ObjectMeta, Error> {
+pub async fn replace_status<K: Resource + Serialize + Clone>(api: &Api<K>, field_manager: &str, object: &K) -> Result<Written, Error> {
     let name = escape(object.meta().name.as_deref().unwrap_or_default());
     whole(api, Method::PUT, &format!("/{name}/status"), field_manager, object).await
 }
@@ -40,7 +47,7 @@ async fn whole<K: Resource + Serialize + Clone>(
     below: &str,
     field_manager: &str,
     object: &K,
-) -> Result<ObjectMeta, Error> {
+) -> Result<Written, Error> {
     let request = Request::builder()
         .method(method)
         .uri(format!("{}{below}?fieldManager={}", api.resource_url(), escape(field_manager)))
@@ -80,13 +87,13 @@ where
 }
 
 /// Patches the object `name`.
-pub async fn patch<K: Resource + Clone>(api: &Api<K>, name: &str, field_manager: &str, patch: &Patch) -> Result<ObjectMeta, Error> {
+pub async fn patch<K: Resource + Clone>(api: &Api<K>, name: &str, field_manager: &str, patch: &Patch) -> Result<Written, Error> {
     let stored: Stored = send(api, name, None, field_manager, patch).await?;
     Ok(stored.metadata)
 }
 
 /// Patches the status subresource of the object `name`.
-pub async fn patch_status<K: Resource + Clone>(api: &Api<K>, name: &str, field_manager: &str, patch: &Patch) -> Result<ObjectMeta, Error> {
+pub async fn patch_status<K: Resource + Clone>(api: &Api<K>, name: &str, field_manager: &str, patch: &Patch) -> Result<Written, Error> {
     let stored: Stored = send(api, name, Some("status"), field_manager, patch).await?;
     Ok(stored.metadata)
 }
@@ -112,7 +119,7 @@ mod tests {
         let labels = Patch::Merge(json!({"metadata": {"labels": {"a": "b"}}}));
         let patched = patch(&api, "p", "tester", &labels).await.unwrap();
         assert_ne!(patched.resource_version, created.resource_version);
-        assert_eq!(patched.labels.unwrap()["a"], "b");
+        assert_eq!(api.list(&Default::default()).await.unwrap().items[0].metadata.labels.as_ref().unwrap()["a"], "b");
     }
 
     #[tokio::test]

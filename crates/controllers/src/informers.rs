@@ -29,8 +29,6 @@ use piecework_reconcile::{job::pods::settled, ownership};
 
 /// Index of Pods by the UID of the Job that controls them, without successes that it has counted.
 pub const BY_JOB: &str = "job";
-/// Index of Pods without a controller by namespace.
-pub const UNCONTROLLED: &str = "uncontrolled";
 /// Index of Jobs, Pods and Services by namespace.
 pub const BY_NAMESPACE: &str = "namespace";
 /// Index of Pods by the node they are bound to.
@@ -151,10 +149,6 @@ impl Informers {
         pods.add_index(BY_JOB, |pod: &Pod| {
             let owner = ownership::controller(&pod.metadata).filter(|owner| owner.kind == "Job" && !settled(pod));
             owner.map(|owner| owner.uid.clone()).into_iter().collect()
-        });
-        pods.add_index(UNCONTROLLED, |pod: &Pod| match ownership::controller(&pod.metadata) {
-            None => pod.metadata.namespace.iter().cloned().collect(),
-            Some(_) => Vec::new(),
         });
         pods.add_index(BY_NODE, |pod: &Pod| pod::node(pod).map(str::to_owned).into_iter().collect());
         pods.add_index(BY_NAMESPACE, |pod: &Pod| pod.metadata.namespace.iter().cloned().collect());

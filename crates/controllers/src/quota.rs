@@ -30,7 +30,7 @@ use piecework_client::{
     informer::{Cache, Delta, object_key},
     workqueue::Workqueue,
 };
-use serde_json::Value;
+use piecework_json::Value;
 use std::sync::Arc;
 
 pub(crate) fn start(informers: &mut Informers, client: &Client, clock: &Arc<dyn Clock>, tasks: &mut Tasks) {
@@ -79,13 +79,13 @@ impl Shell {
         let name = known.metadata.name.clone().unwrap_or_default();
         let quotas: Api<DynamicObject> = Api::namespaced_with(self.client.clone(), &namespace, &ApiResource::erase::<ResourceQuota>(&()));
         let Some(found) = quotas.get_opt(&name).await? else { return Ok(Again::No) };
-        let found = serde_json::to_value(&found)?;
+        let found = piecework_json::to_value(&found)?;
         let mut quota = found.clone();
         let mut used = Amounts::new();
         for kind in kinds::kinds().iter().filter(|kind| quota::may_count(&found, kind)) {
             let api: Api<DynamicObject> = Api::namespaced_with(self.client.clone(), &namespace, &registry::resource(kind));
             let listed = api.list(&ListParams::default()).await?.items.into_iter();
-            let objects = listed.map(serde_json::to_value).collect::<Result<Vec<Value>, _>>()?;
+            let objects = listed.map(piecework_json::to_value).collect::<Result<Vec<Value>, _>>()?;
             if kind.kind == "Pod" {
                 quota::write_off(&mut quota, &objects, self.clock.now());
             }
@@ -95,7 +95,7 @@ impl Shell {
         }
         quota["status"] = quota::status(&quota, &used);
         if quota != found {
-            let counted: DynamicObject = serde_json::from_value(quota)?;
+            let counted: DynamicObject = piecework_json::from_value(&quota)?;
             let _: DynamicObject = quotas.replace_status(&name, &writes::parameters(), &counted).await?;
             // Once more when whatever began before the quota was there has ended.
             return Ok(Again::After(limits::RETRY_BASE));
@@ -116,7 +116,7 @@ pub(crate) fn is_raised(delta: &Delta<ResourceQuota>) -> bool {
 
 /// Whether a refused creation may succeed now.
 pub(crate) fn has_more_room(delta: &Delta<ResourceQuota>) -> bool {
-    let value = |quota: &Arc<ResourceQuota>| serde_json::to_value(&**quota).unwrap_or(Value::Null);
+    let value = |quota: &Arc<ResourceQuota>| piecework_json::to_value(&**quota).unwrap_or(Value::Null);
     match delta {
         Delta::Added(_) => false,
         Delta::Updated { old, new } => {

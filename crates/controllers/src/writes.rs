@@ -3,15 +3,17 @@
 //! In: an `Api`, the object a decision was made on. Out: what the server said; "it is gone already" counts as done. Never: a write without
 //! a UID precondition.
 
+use crate::limits::REQUESTS_PER_STAGE;
+use futures::{StreamExt, stream};
 use jiff::Timestamp;
-use k8s_openapi::{api::core::v1::Pod, apimachinery::pkg::apis::meta::v1::ObjectMeta};
+use k8s_openapi::api::core::v1::Pod;
 use kube::{
     Api, Error, Resource,
     api::{DeleteParams, PostParams, Preconditions, PropagationPolicy},
 };
 use piecework_api::strategy::time;
 use piecework_client::{
-    metadata_only,
+    metadata_only::{self, Written},
     patch::{Patch, is_conflict, patch_status},
 };
 use piecework_reconcile::ownership::ObjectRef;
@@ -34,9 +36,9 @@ pub enum Done {
     WasGone,
 }
 
-/// Removes one finalizer; with `unchanged` only if the object is still as the decision saw it. Out: the metadata as stored, or None when it
+/// Removes one finalizer; with `unchanged` only if the object is still as the decision saw it. Out: its new version, or None when it
 /// was gone.
-pub async fn remove_finalizer<K>(api: &Api<K>, object: &ObjectRef, finalizer: &str, unchanged: bool) -> Result<Option<ObjectMeta>, Error>
+pub async fn remove_finalizer<K>(api: &Api<K>, object: &ObjectRef, finalizer: &str, unchanged: bool) -> Result<Option<Written>, Error>
 where
     K: Resource + DeserializeOwned + Clone + Debug,
 {
@@ -122,6 +124,15 @@ where
         Ok(()) => Ok(Done::Now),
         Err(error) => finish(api, object, error, versioned).await,
     }
+}
+
+/// Runs all, a bounded number at a time; the first error is told when all have ended.
+pub async fn each<R, E, F>(requests: Vec<F>) -> Result<(), E>
+where
+    F: Future<Output = Result<R, E>>,
+{
+    let outcomes: Vec<Result<R, E>> = stream::iter(requests).buffered(REQUESTS_PER_STAGE).collect().await;
+    outcomes.into_iter().try_for_each(|outcome| outcome.map(drop))
 }
 
 /// The server's own words; kube's text repeats the whole Status in the notation of a debugger.

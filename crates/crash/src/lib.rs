@@ -18,7 +18,7 @@ mod remains;
 mod rounds;
 mod server;
 pub mod soak;
-mod syncs;
+pub mod syncs;
 mod user;
 mod victims;
 mod workload;

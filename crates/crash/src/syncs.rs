@@ -1,5 +1,5 @@
 //! Named moments to die at: right before or right after the server's n-th sync. What it has written and told by then is exactly known, and
-//! each stage of a controller's plan ends with such a moment.
+//! each stage of a controller's plan ends with such a moment. And a disk that fails for a while.
 //!
 //! In: a directory. Out: a library that is loaded into the server (`syncs.c`). Never: a part in what is shipped.
 

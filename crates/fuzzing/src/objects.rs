@@ -11,7 +11,7 @@ use piecework_api::{
     kinds::{self, Kind},
     protobuf, strategy, table, validation,
 };
-use serde_json::{Value, json};
+use piecework_json::{Value, json};
 
 pub(crate) fn json(bytes: &[u8]) {
     if let Ok((value, duplicates)) = decode::parse_json(bytes) {

@@ -15,7 +15,7 @@ use piecework_api::{
     patch::{self, PatchType},
     validation,
 };
-use serde_json::{Value, json};
+use piecework_json::{Value, json};
 
 use crate::objects::{kind_of, valid};
 

@@ -8,8 +8,8 @@ use std::{cell::OnceCell, sync::Arc};
 use axum::{Router, body::Body};
 use http::Request;
 use piecework_apiserver::{ApiServer, Identity, Options, pki::Pki};
+use piecework_json::json;
 use piecework_store::{EmbeddedOptions, EmbeddedStore};
-use serde_json::json;
 use tokio::runtime::Runtime;
 use tower::ServiceExt;
 

@@ -10,7 +10,7 @@ use piecework_api::{
     quantity::{self, Quantity},
     selector::{FieldSelector, LabelSelector},
 };
-use serde_json::json;
+use piecework_json::json;
 
 pub(crate) const SELECTOR_WORDS: &[&str] =
     &[" in (", " notin (", ")", ",", "=", "==", "!=", "!", ">", "<", "(", "\\", "\\,", "a=b,", "metadata.name=", "é"];

@@ -91,7 +91,7 @@ impl Cluster {
     async fn make_token(&self) {
         let secret = bootstrap_token::secret(&Token::parse(TOKEN).unwrap(), None, &[], "");
         let secrets: Api<Secret> = Api::namespaced(self.admin.clone(), "kube-system");
-        secrets.create(&PostParams::default(), &serde_json::from_value(secret).unwrap()).await.unwrap();
+        secrets.create(&PostParams::default(), &serde_json::from_value((&secret).into()).unwrap()).await.unwrap();
     }
 
     fn options(&self, token: Option<&str>) -> Options {

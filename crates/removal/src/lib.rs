@@ -27,7 +27,7 @@ const MAX_DEPTH: usize = 32;
 /// Times that one tree is gone through; each takes `MAX_DEPTH` levels away. More are only needed while somebody makes new ones.
 const MAX_PASSES: usize = 100_000;
 /// Bytes of entries that are read at a time.
-const LISTING_BYTES: usize = 32 << 10;
+const LISTING_BYTES: usize = 4 << 10;
 
 /// Removes what is at the path; of a link, the link. `NotFound`: nothing is there.
 pub fn remove_tree(path: &Path) -> io::Result<()> {

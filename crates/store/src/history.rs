@@ -142,5 +142,9 @@ impl History {
 }
 
 fn pop_if<T>(queue: &mut VecDeque<T>, wanted: impl Fn(&T) -> bool) -> Option<T> {
+    // A queue keeps the room of its busiest hour otherwise.
+    if queue.len() < queue.capacity() / 4 {
+        queue.shrink_to(queue.capacity() / 2);
+    }
     if queue.front().is_some_and(wanted) { queue.pop_front() } else { None }
 }

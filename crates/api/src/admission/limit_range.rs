@@ -8,7 +8,7 @@ use super::{
     quota::print,
 };
 use crate::{kinds::Kind, quantity::Quantity};
-use serde_json::{Value, json};
+use piecework_json::{Text, Value, json};
 
 /// Tells what was filled in.
 const ANNOTATION: &str = "kubernetes.io/limit-ranger";
@@ -46,7 +46,7 @@ pub fn complete(ranges: &[&Value], pod: &mut Value) {
 }
 
 /// Sets what is absent; the names of what was set.
-fn fill(container: &mut Value, list: &str, defaults: &[(String, Value)]) -> Vec<String> {
+fn fill(container: &mut Value, list: &str, defaults: &[(Text, Value)]) -> Vec<Text> {
     let mut set = Vec::new();
     for (name, amount) in defaults {
         if container["resources"][list][name].is_null() {

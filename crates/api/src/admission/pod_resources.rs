@@ -3,7 +3,7 @@
 //! In: a Pod's spec. Out: amounts per resource. Never: an error; what does not parse was refused by validation and counts as nothing.
 
 use crate::quantity::Quantity;
-use serde_json::Value;
+use piecework_json::Value;
 use std::collections::BTreeMap;
 
 /// Amounts by the name of their resource.
@@ -12,7 +12,7 @@ pub type Amounts = BTreeMap<String, Quantity>;
 /// The quantities of a map such as `resources.requests`.
 pub fn amounts(map: &Value) -> Amounts {
     let entries = map.as_object().into_iter().flatten();
-    entries.filter_map(|(name, text)| Some((name.clone(), Quantity::parse(text.as_str()?).ok()?))).collect()
+    entries.filter_map(|(name, text)| Some((name.to_string(), Quantity::parse(text.as_str()?).ok()?))).collect()
 }
 
 /// Adds every amount.

@@ -9,7 +9,7 @@ mod restricted;
 
 use std::fmt;
 
-use serde_json::Value;
+use piecework_json::Value;
 
 use crate::{meta, status::FieldError};
 
@@ -206,7 +206,7 @@ fn bad(spec: &Value, wrong: impl Fn(&Value) -> bool) -> Vec<&str> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use piecework_json::json;
 
     fn found(level: Level, spec: Value) -> String {
         told(&violations(level, &json!({}), &spec)).unwrap_or_default()
@@ -289,7 +289,7 @@ mod tests {
     }
 
     fn namespace(labels: &[(&str, &str)]) -> Value {
-        let labels: serde_json::Map<String, Value> =
+        let labels: piecework_json::Map =
             labels.iter().map(|(name, value)| (format!("pod-security.kubernetes.io/{name}"), json!(value))).collect();
         json!({"metadata": {"name": "n", "labels": labels}})
     }

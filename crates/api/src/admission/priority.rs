@@ -4,7 +4,7 @@
 //! that says one number and the name of a class of another.
 
 use crate::meta;
-use serde_json::{Value, json};
+use piecework_json::{Value, json};
 
 /// Highest value of a class that users make.
 pub const HIGHEST_USER_PRIORITY: i64 = 1_000_000_000;

@@ -11,7 +11,7 @@ use crate::{
     quantity::{self, Quantity},
 };
 use jiff::{SignedDuration, Timestamp};
-use serde_json::{Map, Value, json};
+use piecework_json::{Map, Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Kinds of the core group that a quota may name without `count/`.
@@ -50,7 +50,7 @@ fn pod(pod: &Value, used: &mut Amounts) {
     if ended(pod) {
         return;
     }
-    used.insert("pods".into(), one());
+    used.insert("pods".to_owned(), one());
     for (name, amount) in pod_resources::effective(&pod["spec"], "requests") {
         if matches!(name.as_str(), "cpu" | "memory" | "ephemeral-storage") || name.starts_with("hugepages-") {
             used.insert(name.clone(), amount);
@@ -69,11 +69,11 @@ fn ended(pod: &Value) -> bool {
 fn service(spec: &Value, used: &mut Amounts) {
     let ports = i64::try_from(spec["ports"].as_array().map_or(0, Vec::len)).unwrap_or(i64::MAX);
     match spec["type"].as_str() {
-        Some("NodePort") => drop(used.insert("services.nodeports".into(), Quantity::from_value(ports))),
+        Some("NodePort") => drop(used.insert("services.nodeports".to_owned(), Quantity::from_value(ports))),
         Some("LoadBalancer") => {
-            used.insert("services.loadbalancers".into(), one());
+            used.insert("services.loadbalancers".to_owned(), one());
             if spec["allocateLoadBalancerNodePorts"] != false {
-                used.insert("services.nodeports".into(), Quantity::from_value(ports));
+                used.insert("services.nodeports".to_owned(), Quantity::from_value(ports));
             }
         }
         _ => {}
@@ -82,7 +82,7 @@ fn service(spec: &Value, used: &mut Amounts) {
 
 fn claim(spec: &Value, used: &mut Amounts) {
     let storage = pod_resources::amounts(&spec["resources"]["requests"]).get("storage").copied().unwrap_or_default();
-    used.insert("requests.storage".into(), storage);
+    used.insert("requests.storage".to_owned(), storage);
     if let Some(class) = spec["storageClassName"].as_str().filter(|class| !class.is_empty()) {
         used.insert(format!("{class}.storageclass.storage.k8s.io/requests.storage"), storage);
         used.insert(format!("{class}.storageclass.storage.k8s.io/persistentvolumeclaims"), one());
@@ -192,7 +192,7 @@ pub fn status(quota: &Value, used: &Amounts) -> Value {
         let text = print(&name, amount);
         (name, json!(text))
     });
-    json!({"hard": quota["spec"]["hard"], "used": used.collect::<Map<_, _>>()})
+    json!({"hard": quota["spec"]["hard"], "used": used.collect::<Map>()})
 }
 
 /// What `status.used` becomes when an object changes from `old` to `new` (None: it is not there). `Ok(None)` when the quota is not

@@ -3,7 +3,7 @@
 //!
 //! In: the classes, a new claim or volume. Out: the object completed. Never: a class for a claim that asks for none by the name "".
 
-use serde_json::{Value, json};
+use piecework_json::{Value, json};
 
 use crate::{meta, quantity::Quantity};
 
@@ -12,7 +12,7 @@ const IS_DEFAULT: [&str; 2] = ["storageclass.kubernetes.io/is-default-class", "s
 /// Whether claims without a class get this one.
 pub fn is_default(class: &Value) -> bool {
     meta::annotations(class)
-        .is_some_and(|annotations| IS_DEFAULT.iter().any(|name| annotations.get(*name).is_some_and(|value| value == "true")))
+        .is_some_and(|annotations| IS_DEFAULT.iter().any(|name| annotations.get(name).is_some_and(|value| value == "true")))
 }
 
 /// How much a claim asks for.
@@ -53,7 +53,7 @@ mod tests {
 
     #[test]
     fn the_newest_default_is_taken_and_nothing_is_overridden() {
-        let class = |name: &str, default: &str, created: &str| json!({"metadata": {"name": name, "creationTimestamp": created, "annotations": {IS_DEFAULT[0]: default}}});
+        let class = |name: &str, default: &str, created: &str| json!({"metadata": {"name": name, "creationTimestamp": created, "annotations": {(IS_DEFAULT[0]): default}}});
         let (old, new, no) =
             (class("old", "true", "2026-01-01T00:00:00Z"), class("new", "true", "2026-02-01T00:00:00Z"), class("no", "false", ""));
         // classes, what the claim says, what it gets

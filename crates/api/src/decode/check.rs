@@ -5,7 +5,7 @@
 
 use std::fmt::{self, Display, Formatter, Write};
 
-use serde_json::{Map, Value};
+use piecework_json::{Map, Value};
 
 use super::{MAXIMUM_REPORTED_FIELDS, scalars};
 use crate::schema::{Definition, DefinitionId, Type};
@@ -36,7 +36,7 @@ impl Checker {
     }
 
     /// In place: to build the map anew would cost as much as the checks.
-    fn fields(&mut self, definition: &'static Definition, mut map: Map<String, Value>) -> Result<Value, Misfit> {
+    fn fields(&mut self, definition: &'static Definition, mut map: Map) -> Result<Value, Misfit> {
         let mut fault = None;
         map.retain(|name, value| {
             if fault.is_some() {
@@ -86,7 +86,7 @@ impl Checker {
                 Ok(Some(Value::Array(list)))
             }
             (Type::Map(element), Value::Object(mut map)) => {
-                for (key, item) in &mut map {
+                for (key, item) in map.iter_mut() {
                     let length = self.enter(key);
                     *item = self.value(parent, element, item.take())?.unwrap_or_else(|| empty(element));
                     self.path.truncate(length);
@@ -152,8 +152,8 @@ fn mismatch(parent: &Definition, found: &str, expected: &Type) -> Misfit {
 /// What a null element of a list or map stands for.
 fn empty(element: &Type) -> Value {
     match element {
-        Type::String | Type::Bytes => Value::String(String::new()),
-        Type::Quantity => Value::String("0".to_owned()),
+        Type::String | Type::Bytes => Value::from(""),
+        Type::Quantity => Value::from("0"),
         Type::Int32 | Type::Int64 | Type::Double | Type::IntOrString => 0.into(),
         Type::Bool => Value::Bool(false),
         Type::Object(_) | Type::Map(_) => Value::Object(Map::new()),

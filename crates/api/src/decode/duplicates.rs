@@ -5,8 +5,8 @@
 
 use std::fmt::Write;
 
+use piecework_json::{Map, Number, Text, Value};
 use serde::de::{DeserializeSeed, Deserializer, Error, MapAccess, SeqAccess, Visitor};
-use serde_json::{Map, Number, Value};
 
 use super::MAXIMUM_REPORTED_FIELDS;
 
@@ -24,7 +24,7 @@ pub(super) fn read<'de, D: Deserializer<'de>>(deserializer: D) -> Result<(Value,
 }
 
 enum Step {
-    Key(String),
+    Key(Text),
     Index(usize),
 }
 
@@ -92,10 +92,10 @@ impl<'de> Visitor<'de> for Node<'_> {
         Ok(Number::from_f64(value).map_or(Value::Null, Value::Number))
     }
     fn visit_str<E: Error>(self, value: &str) -> Result<Value, E> {
-        Ok(Value::String(value.to_owned()))
+        Ok(Value::from(value))
     }
     fn visit_string<E: Error>(self, value: String) -> Result<Value, E> {
-        Ok(Value::String(value))
+        Ok(Value::from(value))
     }
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut access: A) -> Result<Value, A::Error> {
@@ -113,7 +113,7 @@ impl<'de> Visitor<'de> for Node<'_> {
 
     fn visit_map<A: MapAccess<'de>>(self, mut access: A) -> Result<Value, A::Error> {
         let mut map = Map::new();
-        while let Some(key) = access.next_key::<String>()? {
+        while let Some(key) = access.next_key::<Text>()? {
             if map.contains_key(&key) {
                 self.0.report(&key);
             }

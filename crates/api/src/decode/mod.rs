@@ -11,7 +11,7 @@ mod scalars;
 #[cfg(test)]
 mod tests;
 
-use serde_json::Value;
+use piecework_json::Value;
 
 pub use numbers::whole_numbers;
 pub(crate) use scalars::json_kind;
@@ -155,9 +155,9 @@ fn is_at_or_below(path: &str, ancestor: &str) -> bool {
 }
 
 /// Reads apiVersion or kind, setting it when it is absent, null or empty. 400 when it is no text.
-fn fill(map: &mut serde_json::Map<String, Value>, key: &str, expected: &str) -> Result<String, Status> {
+fn fill(map: &mut piecework_json::Map, key: &str, expected: &str) -> Result<String, Status> {
     match map.get(key) {
-        Some(Value::String(text)) if !text.is_empty() => return Ok(text.clone()),
+        Some(Value::String(text)) if !text.is_empty() => return Ok(text.to_string()),
         None | Some(Value::Null | Value::String(_)) => {}
         Some(other) => {
             let kind = scalars::json_kind(other);
@@ -166,6 +166,6 @@ fn fill(map: &mut serde_json::Map<String, Value>, key: &str, expected: &str) -> 
             )));
         }
     }
-    map.insert(key.to_owned(), Value::String(expected.to_owned()));
+    map.insert(key, Value::from(expected));
     Ok(expected.to_owned())
 }

@@ -3,7 +3,7 @@
 //! In: a value from YAML or from a strategic merge patch, which upstream's converters take to integers on their way. Out: the same with
 //! integers. Never: a change to a number that is none; JSON bodies (there `4.0` is no integer for upstream either).
 
-use serde_json::{Number, Value};
+use piecework_json::{Number, Value};
 
 /// Beyond this a double has no exact neighbour any more: 2^63.
 const LIMIT: f64 = 9_223_372_036_854_775_808.0;
@@ -25,7 +25,7 @@ pub fn whole_numbers(value: &mut Value) {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use piecework_json::json;
 
     use super::*;
 

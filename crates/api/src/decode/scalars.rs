@@ -4,7 +4,7 @@
 use base64::engine::general_purpose::STANDARD;
 use base64::{DecodeError, Engine};
 use jiff::Timestamp;
-use serde_json::Value;
+use piecework_json::{Text, Value};
 
 use crate::schema::Type;
 
@@ -50,7 +50,7 @@ pub(super) fn check(expected: &Type, value: Value) -> Result<Option<Value>, Faul
         }
         (Type::Double, value @ Value::Number(_)) => Ok(Some(value)),
         (Type::Quantity, Value::String(text)) => quantity(text),
-        (Type::Quantity, Value::Number(number)) => quantity(number.to_string()),
+        (Type::Quantity, Value::Number(number)) => quantity(number.to_string().into()),
         (Type::Bytes, Value::String(text)) => bytes(text),
         (Type::Time, Value::String(text)) => time(text, "%Y-%m-%dT%H:%M:%SZ", b"0000-00-00T00:00:00Z"),
         (Type::MicroTime, Value::String(text)) => time(text, "%Y-%m-%dT%H:%M:%S.%6fZ", b"0000-00-00T00:00:00.000000Z"),
@@ -59,19 +59,19 @@ pub(super) fn check(expected: &Type, value: Value) -> Result<Option<Value>, Faul
 }
 
 /// Stored in canonical form, as upstream does (`0.5` becomes `500m`).
-fn quantity(text: String) -> Result<Option<Value>, Fault> {
+fn quantity(text: Text) -> Result<Option<Value>, Fault> {
     if crate::quantity::plainly_canonical(&text) {
         return Ok(Some(Value::String(text)));
     }
     match crate::quantity::canonical(text.trim()) {
-        Ok(canonical) => Ok(Some(Value::String(canonical))),
+        Ok(canonical) => Ok(Some(Value::from(canonical))),
         Err(why) => Err(Fault::Malformed(format!("unable to parse quantity \"{text}\": {why}"))),
     }
 }
 
 /// Base64 with padding; line breaks inside are allowed and removed.
-fn bytes(text: String) -> Result<Option<Value>, Fault> {
-    let compact = if text.contains(['\n', '\r']) { text.replace(['\n', '\r'], "") } else { text };
+fn bytes(text: Text) -> Result<Option<Value>, Fault> {
+    let compact = if text.contains(['\n', '\r']) { text.replace(['\n', '\r'], "").into() } else { text };
     match STANDARD.decode(&compact) {
         Ok(_) => Ok(Some(Value::String(compact))),
         Err(error) => Err(Fault::Malformed(not_base64(&compact, &error))),
@@ -88,7 +88,7 @@ pub fn not_base64(text: &str, error: &DecodeError) -> String {
 }
 
 /// RFC 3339 in any offset to UTC in the given format; the zero time is no time. `canonical` is what texts in that format look like.
-fn time(text: String, format: &str, canonical: &[u8]) -> Result<Option<Value>, Fault> {
+fn time(text: Text, format: &str, canonical: &[u8]) -> Result<Option<Value>, Fault> {
     if shaped(text.as_bytes(), canonical) && is_plain_moment(text.as_bytes()) {
         return Ok(Some(Value::String(text)));
     }
@@ -100,7 +100,7 @@ fn time(text: String, format: &str, canonical: &[u8]) -> Result<Option<Value>, F
     if timestamp.as_second() == ZERO_TIME_SECONDS {
         return Ok(None);
     }
-    Ok(Some(Value::String(timestamp.strftime(format).to_string())))
+    Ok(Some(Value::from(timestamp.strftime(format).to_string())))
 }
 
 /// Whether a time of the canonical shape surely exists, so that to parse it and to write it again would change nothing. Calendars are the

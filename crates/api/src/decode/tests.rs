@@ -1,8 +1,8 @@
 //! Cases of decoding as rows, and properties over arbitrary input.
 #![allow(clippy::unwrap_used)]
 
+use piecework_json::{Value, json};
 use proptest::prelude::*;
-use serde_json::{Value, json};
 
 use super::*;
 use crate::{kinds, schema::Type};
@@ -119,7 +119,7 @@ fn values_are_normalised() {
                 "livenessProbe": {"httpGet": {"port": "web"}}, "readinessProbe": {"tcpSocket": {"port": 80}}}]}}},
             "status": {}})
     );
-    let order: Vec<&str> = object.as_object().unwrap().keys().map(String::as_str).collect();
+    let order: Vec<&str> = object.as_object().unwrap().keys().map(|name| name.as_str()).collect();
     assert_eq!(order, ["apiVersion", "kind", "metadata", "spec", "status"]);
 }
 

@@ -2,7 +2,7 @@
 //! object and the new owners, or the conflicts as a Status. Never: a default filled in, a change of a field that the configuration does not
 //! speak of and the applier did not own.
 
-use serde_json::{Map, Value};
+use piecework_json::{Map, Value};
 
 use super::check;
 use super::compare::compare;
@@ -174,7 +174,7 @@ fn renew_last_applied(merged: &mut Value, config: &Value) {
     {
         annotations.remove(LAST_APPLIED);
     }
-    *known = Value::String(format!("{config}\n"));
+    *known = Value::from(format!("{config}\n"));
 }
 
 /// What client-side apply owns for sure: what its annotation says and the live object still has.

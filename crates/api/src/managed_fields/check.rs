@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use serde_json::Value;
+use piecework_json::Value;
 
 use super::path::PathElement;
 use super::shape::{self, Shape};

@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use serde_json::{Map, Value};
+use piecework_json::{Map, Value};
 
 use super::owned;
 use super::path::PathElement;
@@ -83,8 +83,8 @@ fn elements(set: &[Value]) -> BTreeSet<PathElement> {
     set.iter().map(PathElement::value).collect()
 }
 
-fn maps(old: &Map<String, Value>, new: &Map<String, Value>, shape: Shape, difference: &mut Difference) {
-    let gone = old.keys().filter(|name| !new.contains_key(*name));
+fn maps(old: &Map, new: &Map, shape: Shape, difference: &mut Difference) {
+    let gone = old.keys().filter(|name| !new.contains_key(name));
     for name in new.keys().chain(gone) {
         let Some(inner) = shape.member(name) else { continue };
         let (old, new) = (old.get(name), new.get(name));

@@ -3,7 +3,7 @@
 //! In: the object. Out: FieldsV1, the same as for a change of an object in which nobody has written yet. Never: a comparison or a
 //! set of paths: there is no other owner yet, and this runs for every object that a client creates.
 
-use serde_json::{Map, Value};
+use piecework_json::{Map, Value};
 
 use super::UNOWNED_METADATA;
 use super::fields_v1::ITSELF;
@@ -34,7 +34,7 @@ pub(super) fn fields(kind: &Kind, object: &Value, subresource: &str) -> Value {
 }
 
 /// What is owned of an object that is always there.
-fn parts(definition: &'static Definition, object: &Value) -> Map<String, Value> {
+fn parts(definition: &'static Definition, object: &Value) -> Map {
     let mut written = Map::new();
     for (name, value) in object.as_object().into_iter().flatten() {
         let Some(field) = definition.field(name) else { continue };
@@ -50,16 +50,16 @@ fn parts(definition: &'static Definition, object: &Value) -> Map<String, Value> 
 }
 
 /// A value and everything in it.
-fn whole(value: &Value, shape: Shape) -> Map<String, Value> {
+fn whole(value: &Value, shape: Shape) -> Map {
     let mut written = below(value, shape);
     if !written.is_empty() {
-        written.insert(ITSELF.to_owned(), Value::Object(Map::new()));
+        written.insert(ITSELF, Value::Object(Map::new()));
     }
     written
 }
 
 /// Everything in a value, without the value itself.
-fn below(value: &Value, shape: Shape) -> Map<String, Value> {
+fn below(value: &Value, shape: Shape) -> Map {
     let mut written = Map::new();
     match (shape, value) {
         (Shape::Struct(_) | Shape::Map(_), Value::Object(map)) => {
@@ -69,7 +69,7 @@ fn below(value: &Value, shape: Shape) -> Map<String, Value> {
         }
         (Shape::ListMap { element, keys }, Value::Array(list)) => {
             for item in list {
-                put(&mut written, shape::item_key(element, keys, item).text(), whole(item, Shape::of_type(element)));
+                put(&mut written, &shape::item_key(element, keys, item).text(), whole(item, Shape::of_type(element)));
             }
         }
         (Shape::Set, Value::Array(list)) => {
@@ -81,12 +81,12 @@ fn below(value: &Value, shape: Shape) -> Map<String, Value> {
 }
 
 /// Adds a part. Items with equal keys (variables that are set twice) are one, with the parts of both.
-fn put(written: &mut Map<String, Value>, name: String, part: Map<String, Value>) {
-    match written.get_mut(&name).and_then(Value::as_object_mut) {
+fn put(written: &mut Map, name: &str, part: Map) {
+    match written.get_mut(name).and_then(Value::as_object_mut) {
         Some(first) => {
             for (name, part) in part {
                 if let Value::Object(part) = part {
-                    put(first, name, part);
+                    put(first, &name, part);
                 }
             }
         }
@@ -99,7 +99,7 @@ fn put(written: &mut Map<String, Value>, name: String, part: Map<String, Value>)
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests {
-    use serde_json::json;
+    use piecework_json::json;
 
     use super::super::{compare::compare, fields_v1, strip};
     use super::*;
@@ -124,7 +124,7 @@ mod tests {
 
     /// An object with every field that there is, one item in each list and one entry in each map.
     fn full(definition: &'static Definition) -> Value {
-        definition.fields.iter().map(|field| (field.name.clone(), filled(&field.field_type))).collect::<Map<_, _>>().into()
+        definition.fields.iter().map(|field| (field.name.clone(), filled(&field.field_type))).collect::<Map>().into()
     }
 
     fn filled(value_type: &'static Type) -> Value {

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use serde_json::Value;
+use piecework_json::Value;
 
 use super::shape;
 use crate::kinds::Kind;
@@ -54,7 +54,7 @@ fn within(expected: &'static Type, keys: Option<&'static [String]>, value: &mut 
             }
         }
         (Type::Map(element), Value::Object(map)) => {
-            for (name, value) in map {
+            for (name, value) in map.iter_mut() {
                 within(element, None, value, other.and_then(|other| other.get(name)));
             }
         }
@@ -66,7 +66,7 @@ fn within(expected: &'static Type, keys: Option<&'static [String]>, value: &mut 
 mod tests {
     #![allow(clippy::unwrap_used)]
 
-    use serde_json::json;
+    use piecework_json::json;
 
     use super::super::{Applied, Author, apply, entries};
     use super::*;

@@ -3,7 +3,7 @@
 
 use std::cmp::Ordering;
 
-use serde_json::{Map, Value, json};
+use piecework_json::{Map, Value, json};
 
 use super::fields_v1;
 use super::set::FieldSet;
@@ -56,16 +56,16 @@ impl Entry {
 
     fn print(self) -> Value {
         let mut map = Map::new();
-        map.insert("manager".into(), json!(self.manager));
-        map.insert("operation".into(), json!(if self.operation == Operation::Apply { "Apply" } else { "Update" }));
-        map.insert("apiVersion".into(), json!(self.api_version));
+        map.insert("manager", json!(self.manager));
+        map.insert("operation", json!(if self.operation == Operation::Apply { "Apply" } else { "Update" }));
+        map.insert("apiVersion", json!(self.api_version));
         if !self.time.is_empty() {
-            map.insert("time".into(), json!(self.time));
+            map.insert("time", json!(self.time));
         }
-        map.insert("fieldsType".into(), json!("FieldsV1"));
-        map.insert("fieldsV1".into(), self.fields);
+        map.insert("fieldsType", json!("FieldsV1"));
+        map.insert("fieldsV1", self.fields);
         if !self.subresource.is_empty() {
-            map.insert("subresource".into(), json!(self.subresource));
+            map.insert("subresource", json!(self.subresource));
         }
         Value::Object(map)
     }

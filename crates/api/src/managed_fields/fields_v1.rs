@@ -2,7 +2,7 @@
 //! set in its written form, because most writes touch nothing of most entries. Never: a text for a set that differs from another text for
 //! it.
 
-use serde_json::{Map, Value};
+use piecework_json::{Map, Value};
 
 use super::path::PathElement;
 use super::set::{FieldSet, Node};
@@ -24,14 +24,14 @@ pub(super) fn decode(written: &Value) -> Option<FieldSet> {
 }
 
 pub(super) fn encode(set: &FieldSet) -> Value {
-    let mut map = Map::with_capacity(set.nodes.len());
+    let mut map = Map::new();
     for (element, node) in &set.nodes {
         let mut below = encode(&node.below);
         if node.member
             && !node.below.is_empty()
             && let Value::Object(fields) = &mut below
         {
-            fields.insert(ITSELF.to_owned(), Value::Object(Map::new()));
+            fields.insert(ITSELF, Value::Object(Map::new()));
         }
         map.insert(element.text(), below);
     }

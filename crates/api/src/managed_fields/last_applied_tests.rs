@@ -1,7 +1,7 @@
 //! Server-side apply of what was applied by clients before. In: nothing. Never: anything but assertions.
 #![allow(clippy::unwrap_used)]
 
-use serde_json::{Value, json};
+use piecework_json::{Value, json};
 
 use super::tests::{applied, config, kind};
 

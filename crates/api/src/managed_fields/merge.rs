@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use serde_json::{Map, Value};
+use piecework_json::{Map, Value};
 
 use super::path::PathElement;
 use super::shape::{self, Shape};
@@ -17,7 +17,7 @@ pub(super) fn merge(live: Option<&Value>, applied: &Value, shape: Shape) -> Valu
     }
 }
 
-fn maps(live: &Map<String, Value>, applied: &Map<String, Value>, shape: Shape) -> Value {
+fn maps(live: &Map, applied: &Map, shape: Shape) -> Value {
     let mut merged = live.clone();
     for (name, value) in applied {
         let inner = shape.member(name).unwrap_or(Shape::Leaf);

@@ -30,7 +30,7 @@ mod properties;
 #[cfg(test)]
 mod tests;
 
-use serde_json::{Map, Value};
+use piecework_json::{Map, Value};
 
 use crate::kinds::Kind;
 use crate::{meta, schema};
@@ -195,6 +195,6 @@ fn put(object: &mut Value, list: Value) {
     let Some(metadata) = object.get_mut("metadata").and_then(Value::as_object_mut) else { return };
     metadata.remove(FIELD);
     if list.as_array().is_some_and(|list| !list.is_empty()) {
-        metadata.insert(FIELD.to_owned(), list);
+        metadata.insert(FIELD, list);
     }
 }

@@ -1,7 +1,7 @@
 //! The paths of a value. In: a value and its shape. Out: what an applier of exactly this value owns, or every path there is in it.
 //! Never: a path above the value.
 
-use serde_json::Value;
+use piecework_json::Value;
 
 use super::path::PathElement;
 use super::set::{FieldSet, Node};

@@ -3,7 +3,7 @@
 
 use std::fmt;
 
-use serde_json::{Map, Value};
+use piecework_json::{Map, Value};
 
 /// A step, ordered as in published documents: names, then items by key, items by value, items by place.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -32,7 +32,7 @@ impl PathElement {
     pub(super) fn key<'v>(fields: impl Iterator<Item = (&'v str, Value)>) -> Self {
         let mut fields: Vec<(&str, Value)> = fields.collect();
         fields.sort_by(|left, right| left.0.cmp(right.0));
-        let map: Map<String, Value> = fields.into_iter().map(|(name, value)| (name.to_owned(), value)).collect();
+        let map: Map = fields.into_iter().map(|(name, value)| (name.to_owned(), value)).collect();
         PathElement::Key(Value::Object(map).to_string())
     }
 
@@ -75,7 +75,7 @@ impl fmt::Display for PathElement {
             PathElement::Value(value) => write!(f, "[={value}]"),
             PathElement::Index(index) => write!(f, "[{index}]"),
             PathElement::Key(key) => {
-                let fields: Map<String, Value> = serde_json::from_str(key).unwrap_or_default();
+                let fields: Map = serde_json::from_str(key).unwrap_or_default();
                 let pairs: Vec<String> = fields.iter().map(|(name, value)| format!("{name}={value}")).collect();
                 write!(f, "[{}]", pairs.join(","))
             }

@@ -1,8 +1,8 @@
 //! Laws of server-side apply over arbitrary configurations.
 #![allow(clippy::unwrap_used)]
 
+use piecework_json::{Map, Value, json};
 use proptest::prelude::*;
-use serde_json::{Map, Value, json};
 
 use super::*;
 use crate::kinds;
@@ -64,7 +64,7 @@ fn step(live: Option<&Value>, manager: &str, config: &Value, force: bool) -> Opt
 /// Equal but for the order of items in lists that are maps or sets: two managers' items have no order of their own.
 fn unordered(value: &Value) -> Value {
     match value {
-        Value::Object(map) => Value::Object(map.iter().map(|(k, v)| (k.clone(), unordered(v))).collect::<Map<_, _>>()),
+        Value::Object(map) => Value::Object(map.iter().map(|(k, v)| (k.clone(), unordered(v))).collect::<Map>()),
         Value::Array(list) => {
             let mut list: Vec<Value> = list.iter().map(unordered).collect();
             list.sort_by_key(Value::to_string);

@@ -2,7 +2,7 @@
 //! them. An optional map or list that becomes empty by this goes as well: servers do not keep those (see `decode`). Never: a part of
 //! something that is owned as a whole.
 
-use serde_json::Value;
+use piecework_json::Value;
 
 use super::path::PathElement;
 use super::set::FieldSet;

@@ -1,7 +1,7 @@
 //! How server-side apply sees a value: what is owned as a whole and what by its parts (spec/api.md 6.9, last column).
 //! In: fields and types of the schema. Out: one of five shapes, and the path element of a list's item. Never: a look at who owns what.
 
-use serde_json::Value;
+use piecework_json::Value;
 
 use super::path::PathElement;
 use crate::schema::{Definition, Field, ListType, Type};

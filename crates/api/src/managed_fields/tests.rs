@@ -1,7 +1,7 @@
 //! Server-side apply as tables of cases (spec/api.md 6.9, 6.10), and ownership after other writes.
 #![allow(clippy::unwrap_used)]
 
-use serde_json::{Value, json};
+use piecework_json::{Value, json};
 
 use super::shape::Shape;
 use super::*;

@@ -2,7 +2,7 @@
 //! Out: the message. The numbers are those of the public `OpenAPIv2.proto` of google/gnostic. Never: a field that the message does not
 //! have.
 
-use serde_json::{Map, Value};
+use piecework_json::{Map, Text, Value};
 
 /// A message under construction.
 #[derive(Default)]
@@ -55,7 +55,7 @@ impl Message {
     }
 
     /// Every `x-` field, as YAML text (which JSON is).
-    fn extensions(&mut self, number: u64, fields: &Map<String, Value>) {
+    fn extensions(&mut self, number: u64, fields: &Map) {
         for (name, value) in fields.iter().filter(|(name, _)| name.starts_with("x-")) {
             let mut any = Message::default();
             any.bytes(2, value.to_string().as_bytes());
@@ -84,7 +84,7 @@ pub(super) fn encode(document: &Value) -> Vec<u8> {
     message.0
 }
 
-fn fields(value: &Value) -> impl Iterator<Item = (&String, &Value)> {
+fn fields(value: &Value) -> impl Iterator<Item = (&Text, &Value)> {
     value.as_object().into_iter().flatten()
 }
 
@@ -101,7 +101,7 @@ fn path_item(item: &Value) -> Message {
     message
 }
 
-fn operation(fields: &Map<String, Value>) -> Message {
+fn operation(fields: &Map) -> Message {
     let mut message = Message::default();
     let get = |name: &str| fields.get(name).unwrap_or(&Value::Null);
     message.texts(1, get("tags"));

@@ -16,7 +16,7 @@ mod tests;
 use std::collections::BTreeMap;
 use std::sync::OnceLock;
 
-use serde_json::{Map, Value, json};
+use piecework_json::{Map, Value, json};
 
 use crate::{
     kinds::{self, Kind},
@@ -34,7 +34,7 @@ struct Document {
 
 /// `/openapi/v3`: `{paths: {"api/v1": {serverRelativeURL: "/openapi/v3/api/v1?hash=H"}, ...}}`.
 pub fn v3_index() -> Value {
-    let paths: Map<String, Value> = documents()
+    let paths: Map = documents()
         .iter()
         .map(|(path, document)| (path.clone(), json!({"serverRelativeURL": format!("/openapi/v3/{path}?hash={}", document.hash)})))
         .collect();

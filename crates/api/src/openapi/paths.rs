@@ -3,7 +3,7 @@
 //! In: one registered kind. Out: its paths with one operation per verb, each with the query parameters that the server takes. Never: a
 //! PATCH of an object without the parameter `fieldValidation`, by which kubectl decides that the server validates fields.
 
-use serde_json::{Map, Value, json};
+use piecework_json::{Map, Value, json};
 
 use super::schemas::{Components, PATCH};
 use crate::kinds::{Kind, Subresource};
@@ -71,30 +71,30 @@ fn collection_path(root: &str, kind: &Kind) -> String {
 }
 
 /// Adds the path of a kind that is answered and not stored.
-pub(super) fn of_asked(root: &str, kind: &Kind, components: &mut Components, paths: &mut Map<String, Value>) {
+pub(super) fn of_asked(root: &str, kind: &Kind, components: &mut Components, paths: &mut Map) {
     let operations = json!({"post": write(&main_resource(kind), "post", components), "parameters": path_parameters(kind, false)});
     paths.insert(collection_path(root, kind), operations);
 }
 
 /// Adds the paths of a kind. `root` is `/api/v1` or `/apis/batch/v1`.
-pub(super) fn of_kind(root: &str, kind: &Kind, components: &mut Components, paths: &mut Map<String, Value>) {
+pub(super) fn of_kind(root: &str, kind: &Kind, components: &mut Components, paths: &mut Map) {
     let main = main_resource(kind);
     let collection = collection_path(root, kind);
     let named = format!("{collection}/{{name}}");
 
     let mut operations = Map::new();
-    operations.insert("get".into(), list(&main, false, components));
-    operations.insert("post".into(), write(&main, "post", components));
-    operations.insert("delete".into(), delete(&main, true, components));
-    operations.insert("parameters".into(), path_parameters(kind, false));
+    operations.insert("get", list(&main, false, components));
+    operations.insert("post", write(&main, "post", components));
+    operations.insert("delete", delete(&main, true, components));
+    operations.insert("parameters", path_parameters(kind, false));
     paths.insert(collection, Value::Object(operations));
 
     let mut operations = Map::new();
-    operations.insert("get".into(), read(&main, components));
-    operations.insert("put".into(), write(&main, "put", components));
-    operations.insert("patch".into(), write(&main, "patch", components));
-    operations.insert("delete".into(), delete(&main, false, components));
-    operations.insert("parameters".into(), path_parameters(kind, true));
+    operations.insert("get", read(&main, components));
+    operations.insert("put", write(&main, "put", components));
+    operations.insert("patch", write(&main, "patch", components));
+    operations.insert("delete", delete(&main, false, components));
+    operations.insert("parameters", path_parameters(kind, true));
     paths.insert(named.clone(), Value::Object(operations));
 
     for subresource in kind.subresources {
@@ -102,7 +102,7 @@ pub(super) fn of_kind(root: &str, kind: &Kind, components: &mut Components, path
     }
     if kind.namespaced() {
         let mut operations = Map::new();
-        operations.insert("get".into(), list(&main, true, components));
+        operations.insert("get", list(&main, true, components));
         paths.insert(format!("{root}/{}", kind.plural), Value::Object(operations));
     }
 }
@@ -131,9 +131,9 @@ fn subresource_operations(kind: &Kind, subresource: &Subresource, components: &m
             (None, "get") => read(&target, components),
             (None, _) => write(&target, method, components),
         };
-        operations.insert(method.into(), operation);
+        operations.insert(method, operation);
     }
-    operations.insert("parameters".into(), path_parameters(kind, true));
+    operations.insert("parameters", path_parameters(kind, true));
     Value::Object(operations)
 }
 
@@ -159,7 +159,7 @@ fn queries(parameters: &[Parameter]) -> Value {
 }
 
 /// What every operation says about itself.
-fn operation(target: &Target, verb: &str, action: &str, description: &str) -> Map<String, Value> {
+fn operation(target: &Target, verb: &str, action: &str, description: &str) -> Map {
     let kind = target.kind;
     let scope = if kind.namespaced() { "Namespaced" } else { "" };
     let mut group = kind.group.split('.').next().filter(|g| !g.is_empty()).unwrap_or("core").to_owned();
@@ -188,19 +188,19 @@ fn json_response(schema: &Value) -> Value {
 
 fn read(target: &Target, components: &mut Components) -> Value {
     let mut operation = operation(target, "read", "get", &format!("read the specified {}", target.kind.kind));
-    operation.insert("responses".into(), json!({"200": json_response(&components.reference(&target.definition))}));
+    operation.insert("responses", json!({"200": json_response(&components.reference(&target.definition))}));
     Value::Object(operation)
 }
 
 fn list(target: &Target, all_namespaces: bool, components: &mut Components) -> Value {
     let mut operation = operation(target, "list", "list", &format!("list or watch objects of kind {}", target.kind.kind));
     if all_namespaces && let Some(Value::String(id)) = operation.get_mut("operationId") {
-        *id = id.replacen("Namespaced", "", 1) + "ForAllNamespaces";
+        *id = (id.replacen("Namespaced", "", 1) + "ForAllNamespaces").into();
     }
-    operation.insert("parameters".into(), queries(LIST));
+    operation.insert("parameters", queries(LIST));
     let name = format!("{}List", target.definition);
     let list = schema::definition(&name).map_or_else(|| json!({"type": "object"}), |found| components.reference(&found.name));
-    operation.insert("responses".into(), json!({"200": json_response(&list)}));
+    operation.insert("responses", json!({"200": json_response(&list)}));
     Value::Object(operation)
 }
 
@@ -228,14 +228,14 @@ fn write(target: &Target, method: &str, components: &mut Components) -> Value {
     } else {
         json!({"*/*": {"schema": object}})
     };
-    operation.insert("parameters".into(), queries(&parameters));
-    operation.insert("requestBody".into(), json!({"required": true, "content": content}));
+    operation.insert("parameters", queries(&parameters));
+    operation.insert("requestBody", json!({"required": true, "content": content}));
     let mut responses = Map::new();
     let codes: &[&str] = if method == "post" { &["200", "201", "202"] } else { &["200", "201"] };
     for code in codes {
         responses.insert((*code).to_owned(), json_response(&object));
     }
-    operation.insert("responses".into(), Value::Object(responses));
+    operation.insert("responses", Value::Object(responses));
     Value::Object(operation)
 }
 
@@ -246,11 +246,11 @@ fn delete(target: &Target, collection: bool, components: &mut Components) -> Val
     let selectors: &[Parameter] = if collection { LIST } else { &[] };
     let parameters: Vec<Parameter> =
         DELETE.iter().chain(selectors.iter().filter(|(name, ..)| !matches!(*name, "watch" | "allowWatchBookmarks"))).copied().collect();
-    operation.insert("parameters".into(), queries(&parameters));
-    operation.insert("requestBody".into(), json!({"content": {"*/*": {"schema": components.reference(DELETE_OPTIONS)}}}));
+    operation.insert("parameters", queries(&parameters));
+    operation.insert("requestBody", json!({"content": {"*/*": {"schema": components.reference(DELETE_OPTIONS)}}}));
     let answer = if target.kind.delete_returns_object && !collection { target.definition.as_str() } else { STATUS };
     let answer = json_response(&components.reference(answer));
-    operation.insert("responses".into(), json!({"200": answer, "202": answer}));
+    operation.insert("responses", json!({"200": answer, "202": answer}));
     Value::Object(operation)
 }
 
@@ -285,15 +285,15 @@ fn connect(target: &Target, subresource: &str, method: &str, parameters: &[Param
     let loud = method.to_ascii_uppercase();
     let description = format!("connect {loud} requests to {subresource} of {}", target.kind.kind);
     let mut operation = operation(target, &format!("connect{}{}", &loud[..1], &method[1..]), "connect", &description);
-    operation.insert("parameters".into(), queries(parameters));
-    operation.insert("responses".into(), json!({"200": {"description": "OK", "content": {"*/*": {"schema": {"type": "string"}}}}}));
+    operation.insert("parameters", queries(parameters));
+    operation.insert("responses", json!({"200": {"description": "OK", "content": {"*/*": {"schema": {"type": "string"}}}}}));
     Value::Object(operation)
 }
 
 fn log(target: &Target) -> Value {
     let mut operation = operation(target, "read", "get", "read log of the specified Pod");
     operation.insert(
-        "parameters".into(),
+        "parameters",
         queries(&[
             ("container", "string", "The container; may be left out when there is only one."),
             ("follow", "boolean", "Stream until the container ends."),
@@ -305,6 +305,6 @@ fn log(target: &Target) -> Value {
             ("timestamps", "boolean", "Begin each line with its time."),
         ]),
     );
-    operation.insert("responses".into(), json!({"200": {"description": "OK", "content": {"text/plain": {"schema": {"type": "string"}}}}}));
+    operation.insert("responses", json!({"200": {"description": "OK", "content": {"text/plain": {"schema": {"type": "string"}}}}}));
     Value::Object(operation)
 }

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use serde_json::{Map, Value, json};
+use piecework_json::{Map, Value, json};
 
 use super::descriptions;
 use crate::schema::{self, Definition, Field, ListType, Type};
@@ -68,7 +68,7 @@ impl Components {
     }
 
     /// All schemas by name, in alphabetical order.
-    pub(super) fn finish(self) -> Map<String, Value> {
+    pub(super) fn finish(self) -> Map {
         self.used.into_iter().filter_map(|name| schema_of(&name).map(|schema| (name, schema))).collect()
     }
 }
@@ -89,28 +89,27 @@ fn object_schema(definition: &Definition) -> Value {
     let mut schema = Map::new();
     let description = descriptions::of_definition(&definition.name);
     if !description.is_empty() {
-        schema.insert("description".into(), json!(description));
+        schema.insert("description", json!(description));
     }
-    schema.insert("type".into(), json!("object"));
+    schema.insert("type", json!("object"));
     let required: Vec<&str> = definition.fields.iter().filter(|f| f.required).map(|f| f.name.as_str()).collect();
     if !required.is_empty() {
-        schema.insert("required".into(), json!(required));
+        schema.insert("required", json!(required));
     }
     if !definition.fields.is_empty() {
-        let properties: Map<String, Value> =
-            definition.fields.iter().map(|field| (field.name.clone(), property(definition, field))).collect();
-        schema.insert("properties".into(), Value::Object(properties));
+        let properties: Map = definition.fields.iter().map(|field| (field.name.clone(), property(definition, field))).collect();
+        schema.insert("properties", Value::Object(properties));
     }
     if !definition.kinds.is_empty() {
         let kinds: Vec<Value> =
             definition.kinds.iter().map(|(group, version, kind)| json!({"group": group, "version": version, "kind": kind})).collect();
-        schema.insert("x-kubernetes-group-version-kind".into(), json!(kinds));
+        schema.insert("x-kubernetes-group-version-kind", json!(kinds));
     }
     if definition.atomic {
-        schema.insert("x-kubernetes-map-type".into(), json!("atomic"));
+        schema.insert("x-kubernetes-map-type", json!("atomic"));
     }
     if !definition.unions.is_null() {
-        schema.insert("x-kubernetes-unions".into(), definition.unions.clone());
+        schema.insert("x-kubernetes-unions", definition.unions.clone());
     }
     Value::Object(schema)
 }
@@ -123,7 +122,7 @@ fn property(definition: &Definition, field: &Field) -> Value {
     let mut siblings = Map::new();
     let description = descriptions::of_field(&definition.name, &field.name);
     if !description.is_empty() {
-        siblings.insert("description".into(), json!(description));
+        siblings.insert("description", json!(description));
     }
     if field.list_type_declared {
         let (list_type, keys) = match &field.list_type {
@@ -131,23 +130,23 @@ fn property(definition: &Definition, field: &Field) -> Value {
             ListType::Set => ("set", None),
             ListType::Map(keys) => ("map", Some(keys)),
         };
-        siblings.insert("x-kubernetes-list-type".into(), json!(list_type));
+        siblings.insert("x-kubernetes-list-type", json!(list_type));
         if let Some(keys) = keys {
-            siblings.insert("x-kubernetes-list-map-keys".into(), json!(keys));
+            siblings.insert("x-kubernetes-list-map-keys", json!(keys));
         }
     }
     if field.map_type_declared {
-        siblings.insert("x-kubernetes-map-type".into(), json!(if field.atomic_map { "atomic" } else { "granular" }));
+        siblings.insert("x-kubernetes-map-type", json!(if field.atomic_map { "atomic" } else { "granular" }));
     }
     if let Some(key) = &field.patch.merge_key {
-        siblings.insert("x-kubernetes-patch-merge-key".into(), json!(key));
+        siblings.insert("x-kubernetes-patch-merge-key", json!(key));
     }
     let strategies: Vec<&str> = [(field.patch.merge, "merge"), (field.patch.replace, "replace"), (field.patch.retain_keys, "retainKeys")]
         .iter()
         .filter_map(|(set, name)| set.then_some(*name))
         .collect();
     if !strategies.is_empty() {
-        siblings.insert("x-kubernetes-patch-strategy".into(), json!(strategies.join(",")));
+        siblings.insert("x-kubernetes-patch-strategy", json!(strategies.join(",")));
     }
     // In OpenAPI 3.0 everything beside `$ref` is ignored, so it is wrapped.
     if !siblings.is_empty() && schema.contains_key("$ref") {

@@ -2,7 +2,7 @@
 //! types.
 //! Never: anything that v3 does not have; what 2.0 cannot say (values of two types) becomes a plain string, as in published documents.
 
-use serde_json::{Map, Value, json};
+use piecework_json::{Map, Text, Value, json};
 
 use super::paths::PATCH_TYPES;
 
@@ -41,7 +41,7 @@ fn parameters(list: &Value) -> Value {
         let mut flat = parameter.as_object().cloned().unwrap_or_default();
         if let Some(Value::Object(schema)) = flat.remove("schema") {
             flat.extend(schema);
-            flat.insert("uniqueItems".to_owned(), Value::Bool(true));
+            flat.insert("uniqueItems", Value::Bool(true));
         }
         Value::Object(flat)
     });
@@ -54,14 +54,14 @@ fn operation(operation: &Value) -> Value {
     let mut all = parameters(&result.remove("parameters").unwrap_or_default());
     if let Some(body) = body {
         let content = body["content"].as_object();
-        let mut consumes: Vec<&String> = content.into_iter().flat_map(|content| content.keys()).collect();
+        let mut consumes: Vec<&Text> = content.into_iter().flat_map(|content| content.keys()).collect();
         consumes.sort_by_key(|name| PATCH_TYPES.iter().position(|known| known == name));
         let schema = content.and_then(|content| content.values().next()).map(|content| self::schema(&content["schema"]));
         let mut parameter = json!({"name": "body", "in": "body", "schema": schema});
         if body["required"] == true {
             parameter["required"] = Value::Bool(true);
         }
-        result.insert("consumes".to_owned(), json!(consumes));
+        result.insert("consumes", json!(consumes));
         if let Value::Array(all) = &mut all {
             all.insert(0, parameter);
         }
@@ -78,9 +78,9 @@ fn operation(operation: &Value) -> Value {
         }
         responses.insert(code.clone(), flat);
     }
-    result.insert("produces".to_owned(), json!(produces));
-    result.insert("parameters".to_owned(), all);
-    result.insert("responses".to_owned(), Value::Object(responses));
+    result.insert("produces", json!(produces));
+    result.insert("parameters", all);
+    result.insert("responses", Value::Object(responses));
     Value::Object(result)
 }
 
@@ -93,7 +93,7 @@ fn schema(value: &Value) -> Value {
                 match (name.as_str(), value) {
                     ("$ref", Value::String(reference)) => {
                         let name = reference.rsplit('/').next().unwrap_or_default();
-                        result.insert("$ref".to_owned(), json!(format!("#/definitions/{name}")));
+                        result.insert("$ref", json!(format!("#/definitions/{name}")));
                     }
                     ("allOf", Value::Array(list)) if list.len() == 1 => {
                         if let Value::Object(inner) = schema(&list[0]) {
@@ -101,10 +101,10 @@ fn schema(value: &Value) -> Value {
                         }
                     }
                     ("oneOf", _) => {
-                        result.insert("type".to_owned(), json!("string"));
+                        result.insert("type", json!("string"));
                     }
                     ("properties", Value::Object(properties)) => {
-                        let properties: Map<String, Value> = properties.iter().map(|(name, value)| (name.clone(), schema(value))).collect();
+                        let properties: Map = properties.iter().map(|(name, value)| (name.clone(), schema(value))).collect();
                         result.insert(name.clone(), Value::Object(properties));
                     }
                     ("items" | "additionalProperties", inner) => {

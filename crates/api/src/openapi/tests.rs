@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use serde_json::{Value, json};
+use piecework_json::{Value, json};
 
 use super::*;
 
@@ -13,7 +13,7 @@ fn the_index_names_every_group_version_and_its_hash() {
     let paths = index["paths"].as_object().unwrap();
     let mut expected: BTreeSet<String> = kinds::kinds().iter().map(group_version_path).collect();
     expected.extend(["apis/authentication.k8s.io/v1".to_owned(), "apis/authorization.k8s.io/v1".to_owned()]);
-    assert_eq!(paths.keys().cloned().collect::<BTreeSet<_>>(), expected);
+    assert_eq!(paths.keys().map(ToString::to_string).collect::<BTreeSet<_>>(), expected);
     let (_, hash) = v3_document("apis/batch/v1").unwrap();
     assert_eq!(paths["apis/batch/v1"]["serverRelativeURL"], format!("/openapi/v3/apis/batch/v1?hash={hash}"));
     assert!(v3_document("apis/nothing/v1").is_none());

@@ -17,8 +17,9 @@ pub const MAXIMUM_COPIED_BYTES: usize = 3 * 1024 * 1024;
 /// The most elements of lists that operations at their beginnings and in their middles may push aside, together: a fraction of a second.
 pub const MAXIMUM_SHIFTED_ELEMENTS: usize = 20_000_000;
 
-pub(super) fn apply(object: &Value, patch: Value) -> Result<Value, Status> {
-    let Value::Array(list) = &patch else { return Err(Status::bad_request(wrong_type(&patch, "jsonpatch.Patch"))) };
+/// The library works on values of `serde_json`, so the object is copied there and back.
+pub(super) fn apply(object: &piecework_json::Value, patch: piecework_json::Value) -> Result<piecework_json::Value, Status> {
+    let Some(list) = patch.as_array() else { return Err(Status::bad_request(wrong_type(&patch, "jsonpatch.Patch"))) };
     if let Some(other) = list.iter().find(|operation| !operation.is_object()) {
         return Err(Status::bad_request(wrong_type(other, "jsonpatch.Operation")));
     }
@@ -29,8 +30,8 @@ pub(super) fn apply(object: &Value, patch: Value) -> Result<Value, Status> {
         return Err(Status::failure(413, "RequestEntityTooLarge", message));
     }
     // Operations that there are not are like those that fail.
-    let Patch(operations) = serde_json::from_value(patch).map_err(|error| Status::patch_rejected(error.to_string()))?;
-    let mut result = object.clone();
+    let Patch(operations) = piecework_json::from_value(&patch).map_err(|error| Status::patch_rejected(error.to_string()))?;
+    let mut result = Value::from(object);
     let (mut copied, mut shifted) = (0, 0_usize);
     for operation in operations {
         let operation = from_the_end::resolved(operation, &result);
@@ -61,7 +62,7 @@ pub(super) fn apply(object: &Value, patch: Value) -> Result<Value, Status> {
         };
         perform(&mut result, operation).map_err(|error| Status::patch_rejected(error.to_string()))?;
     }
-    Ok(result)
+    Ok(result.into())
 }
 
 /// On failure the document may be half changed.

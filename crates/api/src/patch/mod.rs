@@ -4,6 +4,7 @@
 
 mod from_the_end;
 mod json;
+mod merge;
 mod order;
 mod strategic;
 
@@ -12,7 +13,7 @@ mod properties;
 #[cfg(test)]
 mod tests;
 
-use serde_json::Value;
+use piecework_json::Value;
 
 use crate::{decode::json_kind, schema, status::Status};
 
@@ -37,7 +38,7 @@ pub fn apply(definition: &str, mut object: Value, kind: PatchType, patch: Value)
         PatchType::Json => json::apply(&object, patch),
         PatchType::Merge => {
             require_object(&patch).map_err(|why| Status::bad_request(format!("error decoding patch: {why}")))?;
-            json_patch::merge(&mut object, &patch);
+            merge::apply(&mut object, &patch);
             Ok(object)
         }
         PatchType::StrategicMerge => {

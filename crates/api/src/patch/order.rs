@@ -8,7 +8,7 @@
 
 use std::collections::BTreeMap;
 
-use serde_json::Value;
+use piecework_json::Value;
 
 /// What makes two elements one: the text of the merge key (so `8080` from YAML and from JSON are one key), or the value itself.
 /// None for an element without its key: it equals nothing.

@@ -1,8 +1,8 @@
 //! Laws of patches over arbitrary objects.
 #![allow(clippy::unwrap_used)]
 
+use piecework_json::{Map, Value, json};
 use proptest::prelude::*;
-use serde_json::{Map, Value, json};
 
 use super::*;
 

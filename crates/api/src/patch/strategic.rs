@@ -9,7 +9,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use serde_json::{Map, Value};
+use piecework_json::{Map, Text, Value};
 
 use super::order;
 use crate::schema::{Definition, PatchStrategy, Type};
@@ -37,7 +37,7 @@ pub(super) enum Fault {
 }
 
 impl Fault {
-    fn unknown_directive(directive: &Value, map: Map<String, Value>) -> Self {
+    fn unknown_directive(directive: &Value, map: Map) -> Self {
         Fault::UnknownDirective(directive.to_string(), Value::Object(map).to_string())
     }
 }
@@ -79,7 +79,7 @@ impl Shape {
     }
 }
 
-fn merge_maps(shape: Shape, mut original: Map<String, Value>, mut patch: Map<String, Value>) -> Result<Map<String, Value>, Fault> {
+fn merge_maps(shape: Shape, mut original: Map, mut patch: Map) -> Result<Map, Fault> {
     match patch.remove(PATCH) {
         None => {}
         Some(Value::String(directive)) if directive == "merge" => {}
@@ -91,15 +91,15 @@ fn merge_maps(shape: Shape, mut original: Map<String, Value>, mut patch: Map<Str
         retain_keys(&mut original, &patch, &keys)?;
     }
     let mut orders: BTreeMap<String, Vec<Option<String>>> = BTreeMap::new();
-    let mut deleted: BTreeSet<String> = BTreeSet::new();
-    let mut members: Vec<(String, Value)> = Vec::new();
+    let mut deleted: BTreeSet<Text> = BTreeSet::new();
+    let mut members: Vec<(Text, Value)> = Vec::new();
     for (key, value) in patch {
         if let Some(field) = key.strip_prefix(SET_ELEMENT_ORDER) {
-            let Value::Array(elements) = value else { return Err(Fault::NotAList(key)) };
+            let Value::Array(elements) = value else { return Err(Fault::NotAList(key.into())) };
             let (_, strategy) = shape.member(field);
             orders.insert(field.to_owned(), order::identities(&elements, strategy.merge_key.as_deref()));
         } else if let Some(field) = key.strip_prefix(DELETE_FROM_PRIMITIVE_LIST) {
-            let Value::Array(elements) = value else { return Err(Fault::NotAList(key)) };
+            let Value::Array(elements) = value else { return Err(Fault::NotAList(key.into())) };
             if let Some(Value::Array(list)) = original.get_mut(field) {
                 let unwanted: BTreeSet<String> = elements.iter().map(Value::to_string).collect();
                 list.retain(|item| !unwanted.contains(&item.to_string()));
@@ -114,7 +114,7 @@ fn merge_maps(shape: Shape, mut original: Map<String, Value>, mut patch: Map<Str
     for (key, value) in members {
         let (member_type, strategy) = shape.member(&key);
         let present = original.get_mut(&key).map(Value::take);
-        let element_order = orders.get(&key).map(Vec::as_slice);
+        let element_order = orders.get(key.as_str()).map(Vec::as_slice);
         let merged = merge_member(&key, member_type, &strategy, present, value, element_order)?;
         original.insert(key, merged);
     }
@@ -131,12 +131,12 @@ fn merge_maps(shape: Shape, mut original: Map<String, Value>, mut patch: Map<Str
 }
 
 /// `$retainKeys`: every other key of the original goes; the patch may only set retained keys.
-fn retain_keys(original: &mut Map<String, Value>, patch: &Map<String, Value>, keys: &Value) -> Result<(), Fault> {
+fn retain_keys(original: &mut Map, patch: &Map, keys: &Value) -> Result<(), Fault> {
     let Value::Array(keys) = keys else { return Err(Fault::NotAList(RETAIN_KEYS.to_owned())) };
     let kept: BTreeSet<&str> = keys.iter().filter_map(Value::as_str).collect();
     for (key, value) in patch {
         if !value.is_null() && !key.starts_with('$') && !kept.contains(key.as_str()) {
-            return Err(Fault::NotRetained(key.clone()));
+            return Err(Fault::NotRetained(key.to_string()));
         }
     }
     original.retain(|key, _| kept.contains(key.as_str()));
@@ -155,7 +155,7 @@ fn merge_member(
         // The zone of free-form JSON: stored as it is.
         patch if member_type == Some(&Type::Any) => Ok(match (present, patch) {
             (Some(mut present @ Value::Object(_)), patch @ Value::Object(_)) => {
-                json_patch::merge(&mut present, &patch);
+                super::merge::apply(&mut present, &patch);
                 present
             }
             (_, patch) => patch,
@@ -262,7 +262,7 @@ struct ListPlan {
     /// Keys of elements to delete, or to replace as a whole.
     removed: BTreeSet<String>,
     /// (key, element) to merge or to add.
-    elements: Vec<(String, Map<String, Value>)>,
+    elements: Vec<(String, Map)>,
 }
 
 impl ListPlan {
@@ -293,7 +293,7 @@ impl ListPlan {
     }
 }
 
-fn key_of(map: &Map<String, Value>, merge_key: &str) -> Result<String, Fault> {
+fn key_of(map: &Map, merge_key: &str) -> Result<String, Fault> {
     match map.get(merge_key) {
         Some(key) if !key.is_null() => Ok(order::key_text(key)),
         _ => Err(Fault::NoMergeKey(Value::Object(map.clone()).to_string(), merge_key.to_owned())),

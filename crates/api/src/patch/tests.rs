@@ -1,7 +1,7 @@
 //! Cases of each patch type as rows: (name, object, patch, result or a part of the error).
 #![allow(clippy::unwrap_used)]
 
-use serde_json::{Value, json};
+use piecework_json::{Value, json};
 
 use super::*;
 

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use jiff::Timestamp;
-use serde_json::{Map, Value};
+use piecework_json::{Map, Value};
 
 use super::MAGIC;
 use crate::schema::{self, Definition, Field, Number, Type};
@@ -61,7 +61,7 @@ pub fn watch_event(event: &str, envelope: &[u8]) -> Vec<u8> {
     frame
 }
 
-fn metadata_only(object: &Map<String, Value>) -> Option<Vec<u8>> {
+fn metadata_only(object: &Map) -> Option<Vec<u8>> {
     let mut raw = Vec::new();
     part(&mut raw, 1, OBJECT_META, object.get("metadata"))?;
     Some(raw)
@@ -76,7 +76,7 @@ fn part(out: &mut Vec<u8>, number: u32, definition: &str, value: Option<&Value>)
     Some(())
 }
 
-fn message(definition: &Definition, numbers: &BTreeMap<u32, Number>, object: &Map<String, Value>, out: &mut Vec<u8>) {
+fn message(definition: &Definition, numbers: &BTreeMap<u32, Number>, object: &Map, out: &mut Vec<u8>) {
     for (number, what) in numbers {
         match what {
             Number::Field(index) => {

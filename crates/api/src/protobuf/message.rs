@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use jiff::Timestamp;
-use serde_json::{Map, Value};
+use piecework_json::{Map, Value};
 
 use super::wire::{Reader, WireValue};
 use super::{MAGIC, Malformed, envelope};
@@ -21,7 +21,7 @@ pub(super) fn fields(
     numbers: &'static BTreeMap<u32, Number>,
     bytes: &[u8],
     depth: usize,
-    object: &mut Map<String, Value>,
+    object: &mut Map,
 ) -> Result<(), Malformed> {
     let mut reader = Reader::new(bytes);
     while let Some((number, value)) = reader.next()? {
@@ -34,16 +34,16 @@ pub(super) fn fields(
     Ok(())
 }
 
-fn field(field: &'static Field, number: u32, value: WireValue, depth: usize, object: &mut Map<String, Value>) -> Result<(), Malformed> {
+fn field(field: &'static Field, number: u32, value: WireValue, depth: usize, object: &mut Map) -> Result<(), Malformed> {
     match &field.field_type {
         Type::List(element) => {
-            let list = object.entry(field.name.as_str()).or_insert_with(|| Value::Array(Vec::new()));
+            let list = object.get_or_insert_with(field.name.as_str(), || Value::Array(Vec::new()));
             if let Value::Array(list) = list {
                 elements(element, number, value, depth, list)?;
             }
         }
         Type::Map(element) => {
-            let map = object.entry(field.name.as_str()).or_insert_with(|| Value::Object(Map::new()));
+            let map = object.get_or_insert_with(field.name.as_str(), || Value::Object(Map::new()));
             if let Value::Object(map) = map {
                 let (key, value) = entry(field, element, number, value.bytes(number)?, depth)?;
                 map.insert(key, value);
@@ -136,17 +136,17 @@ fn single(element: &'static Type, number: u32, value: WireValue, depth: usize) -
 /// None for a value that JSON writes as null.
 fn scalar(scalar_type: &Type, number: u32, value: WireValue, depth: usize) -> Result<Option<Value>, Malformed> {
     Ok(Some(match scalar_type {
-        Type::String => Value::String(value.text(number)?.to_owned()),
+        Type::String => Value::from(value.text(number)?),
         // Truncation is what the format defines for a 32-bit field.
         Type::Int32 => (value.signed(number)? as i32).into(),
         Type::Int64 => value.signed(number)?.into(),
         Type::Bool => Value::Bool(value.varint(number)? != 0),
         Type::Double => value.double(number)?.into(),
-        Type::Bytes => Value::String(STANDARD.encode(value.bytes(number)?)),
+        Type::Bytes => Value::from(STANDARD.encode(value.bytes(number)?)),
         Type::Time | Type::MicroTime => return time(scalar_type, number, value.bytes(number)?),
         Type::Quantity => {
             let text = string_in(value.bytes(number)?, 1)?;
-            Value::String(if text.is_empty() { "0".to_owned() } else { text })
+            Value::from(if text.is_empty() { "0".to_owned() } else { text })
         }
         Type::IntOrString => int_or_string(value.bytes(number)?)?,
         Type::Any => return any(number, value.bytes(number)?, depth),
@@ -171,7 +171,7 @@ fn time(time_type: &Type, number: u32, bytes: &[u8]) -> Result<Option<Value>, Ma
     let whole_seconds = *time_type == Type::Time;
     let timestamp = Timestamp::new(seconds, if whole_seconds { 0 } else { nanoseconds }).map_err(|_| Malformed::Time(number))?;
     let format = if whole_seconds { "%Y-%m-%dT%H:%M:%SZ" } else { "%Y-%m-%dT%H:%M:%S.%6fZ" };
-    Ok(Some(Value::String(timestamp.strftime(format).to_string())))
+    Ok(Some(Value::from(timestamp.strftime(format).to_string())))
 }
 
 fn string_in(bytes: &[u8], wanted: u32) -> Result<String, Malformed> {
@@ -196,7 +196,7 @@ fn int_or_string(bytes: &[u8]) -> Result<Value, Malformed> {
             _ => {}
         }
     }
-    Ok(if kind == 1 { Value::String(string_in(bytes, 3)?) } else { int.into() })
+    Ok(if kind == 1 { Value::from(string_in(bytes, 3)?) } else { int.into() })
 }
 
 /// FieldsV1 and RawExtension {1: bytes}: JSON text, or another envelope.

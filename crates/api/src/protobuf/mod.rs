@@ -9,7 +9,7 @@ mod wire;
 #[cfg(test)]
 mod tests;
 
-use serde_json::Value;
+use piecework_json::Value;
 
 pub use encode::{encode, watch_event};
 
@@ -86,9 +86,9 @@ fn envelope(bytes: &[u8], depth: usize) -> Result<Value, Malformed> {
     let Some(definition) = schema::by_kind(known_as, &kind) else {
         return Err(Malformed::UnknownKind { api_version, kind });
     };
-    let mut object = serde_json::Map::new();
-    object.insert("kind".to_owned(), Value::String(kind));
-    object.insert("apiVersion".to_owned(), Value::String(api_version));
+    let mut object = piecework_json::Map::new();
+    object.insert("kind", Value::from(kind));
+    object.insert("apiVersion", Value::from(api_version));
     message::fields(definition, &definition.numbers, raw, depth, &mut object)?;
     Ok(Value::Object(object))
 }

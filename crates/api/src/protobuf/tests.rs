@@ -1,8 +1,8 @@
 //! Bodies recorded from kubectl (tests/data), hand-made messages for the rest, and properties over arbitrary bytes.
 #![allow(clippy::unwrap_used)]
 
+use piecework_json::{Value, json};
 use proptest::prelude::*;
-use serde_json::{Value, json};
 
 use super::*;
 use crate::decode::{FieldValidation, by_definition};
@@ -183,7 +183,7 @@ fn full(definition: &'static Definition, above: &mut Vec<&'static str>) -> Value
     above.push(&definition.name);
     let mut numbered = std::collections::BTreeSet::new();
     collect(&definition.numbers, &mut numbered);
-    let mut object = serde_json::Map::new();
+    let mut object = piecework_json::Map::new();
     for index in numbered {
         let field = &definition.fields[index];
         if let Some(value) = value_of(&field.field_type, above) {

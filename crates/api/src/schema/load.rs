@@ -7,8 +7,8 @@
 
 use std::collections::BTreeMap;
 
+use piecework_json::Value;
 use serde::Deserialize;
-use serde_json::Value;
 
 use super::{Definition, DefinitionId, Field, ListType, Number, PatchStrategy, Schema, Type};
 

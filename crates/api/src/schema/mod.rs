@@ -8,7 +8,7 @@ mod load;
 use std::collections::BTreeMap;
 use std::sync::OnceLock;
 
-use serde_json::Value;
+use piecework_json::Value;
 
 /// One object type, e.g. `io.k8s.api.batch.v1.JobSpec`.
 #[derive(Debug)]
@@ -30,7 +30,8 @@ pub struct Definition {
 impl Definition {
     /// The field of that exact JSON name (names are case-sensitive).
     pub fn field(&self, name: &str) -> Option<&Field> {
-        self.fields.binary_search_by(|field| field.name.as_str().cmp(name)).ok().map(|index| &self.fields[index])
+        // Most names differ by their lengths, which costs less to see than their order.
+        self.fields.iter().find(|field| field.name == name)
     }
 
     /// `JobSpec`: the last part of the name.

@@ -3,7 +3,7 @@
 //!
 //! In: the Pod. Out: the same Pod with longer selectors. Never: a rule about the keys (`validation::neighbours`).
 
-use serde_json::{Value, json};
+use piecework_json::{Value, json};
 
 /// Terms of affinity to other Pods, and spread constraints.
 pub fn select(pod: &mut Value) {
@@ -42,7 +42,7 @@ fn extend(term: &mut Value, labels: &Value) {
         }
     }
     let Some(selector) = term.get_mut("labelSelector").and_then(Value::as_object_mut).filter(|_| !wanted.is_empty()) else { return };
-    let expressions = selector.entry("matchExpressions").or_insert(Value::Null);
+    let expressions = selector.get_or_insert_with("matchExpressions", Value::default);
     match expressions.as_array_mut() {
         Some(list) => list.append(&mut wanted),
         None => *expressions = Value::Array(wanted),

@@ -15,7 +15,7 @@ pub mod warnings;
 
 use crate::{admission::quota::WRITTEN_OFF, defaults, kinds::Kind, meta, quality_of_service::QualityOfService};
 use jiff::Timestamp;
-use serde_json::{Map, Value, json};
+use piecework_json::{Map, Text, Value, json};
 use std::collections::BTreeSet;
 
 /// Seconds a Pod stays bound to a node that is not ready or unreachable (spec/jobs.md 9.7).
@@ -41,9 +41,9 @@ pub fn prepare_create(kind: &Kind, object: &mut Value, now: Timestamp) -> Vec<St
     for field in ["deletionTimestamp", "deletionGracePeriodSeconds", "selfLink", "generation"] {
         metadata.remove(field);
     }
-    metadata.insert("creationTimestamp".into(), json!(time(now)));
+    metadata.insert("creationTimestamp", json!(time(now)));
     if kind.has_generation {
-        metadata.insert("generation".into(), json!(1));
+        metadata.insert("generation", json!(1));
     }
     match kind.kind {
         "Job" => {
@@ -142,7 +142,7 @@ pub fn prepare_update(kind: &Kind, new: &mut Value, old: &Value) -> Vec<String> 
     let changed = kind.has_generation && (new["spec"] != old["spec"] || changed_beside_spec(kind, new, old));
     if changed {
         let generation = old["metadata"]["generation"].as_i64().unwrap_or(0);
-        metadata_map(new).insert("generation".into(), json!(generation + 1));
+        metadata_map(new).insert("generation", json!(generation + 1));
     }
     match kind.kind {
         "CronJob" => {
@@ -162,8 +162,8 @@ pub fn prepare_update(kind: &Kind, new: &mut Value, old: &Value) -> Vec<String> 
 /// (a Pod's ownerReferences are kept too: node agents have no business there).
 pub fn prepare_status_update(kind: &Kind, new: &mut Value, old: &Value) {
     keep_system_metadata(kind, new, old);
-    let kept = |name: &&String| !matches!(name.as_str(), "status" | "metadata" | "apiVersion" | "kind");
-    let fields: BTreeSet<String> = old.as_object().into_iter().chain(new.as_object()).flat_map(Map::keys).filter(kept).cloned().collect();
+    let kept = |name: &&Text| !matches!(name.as_str(), "status" | "metadata" | "apiVersion" | "kind");
+    let fields: BTreeSet<Text> = old.as_object().into_iter().chain(new.as_object()).flat_map(Map::keys).filter(kept).cloned().collect();
     for field in fields {
         keep(new, old, &field);
     }
@@ -241,7 +241,7 @@ pub fn prepare_ephemeral_update(kind: &Kind, new: &mut Value, old: &Value) {
     defaults::apply(kind, new);
     if new["spec"] != old["spec"] {
         let generation = old["metadata"]["generation"].as_i64().unwrap_or(0);
-        metadata_map(new).insert("generation".into(), json!(generation + 1));
+        metadata_map(new).insert("generation", json!(generation + 1));
     }
 }
 
@@ -272,30 +272,26 @@ fn changed_beside_spec(kind: &Kind, new: &Value, old: &Value) -> bool {
 fn fill(object: &mut Value, fields: &Value) {
     if let (Some(object), Some(fields)) = (object.as_object_mut(), fields.as_object()) {
         for (name, value) in fields {
-            object.entry(name.clone()).or_insert_with(|| value.clone());
+            object.get_or_insert_with(name.clone(), || value.clone());
         }
     }
 }
 
-fn metadata_map(object: &mut Value) -> &mut Map<String, Value> {
+fn metadata_map(object: &mut Value) -> &mut Map {
     if !object["metadata"].is_object() {
         object["metadata"] = json!({});
     }
     object["metadata"].as_object_mut().expect("was made an object on the line before")
 }
 
-fn replace(map: &mut Map<String, Value>, field: &str, value: Option<Value>) {
+fn replace(map: &mut Map, field: &str, value: Option<Value>) {
     match value {
-        Some(value) => map.insert(field.to_owned(), value),
+        Some(value) => map.insert(field, value),
         None => map.remove(field),
     };
 }
 
 fn keep(new: &mut Value, old: &Value, field: &str) {
-    // Mostly it is the same already, and to look costs less than a copy.
-    if new.get(field).is_some() && new.get(field) == old.get(field) {
-        return;
-    }
     let value = old.get(field).cloned();
     if let Some(map) = new.as_object_mut() {
         replace(map, field, value);
@@ -344,18 +340,18 @@ fn generate_selector(job: &mut Value) {
     let labels = labels_map(metadata_map(&mut spec["template"]), "labels");
     for (keys, value) in [(JOB_NAME_LABELS, &name), (CONTROLLER_UID_LABELS, &uid)] {
         for key in keys {
-            labels.entry(key).or_insert_with(|| json!(value));
+            labels.get_or_insert_with(key, || json!(value));
         }
     }
     if !spec["selector"].is_object() {
         spec["selector"] = json!({});
     }
     let selector = spec["selector"].as_object_mut().expect("was made an object on the line before");
-    labels_map(selector, "matchLabels").entry(CONTROLLER_UID_LABELS[1]).or_insert_with(|| json!(uid));
+    labels_map(selector, "matchLabels").get_or_insert_with(CONTROLLER_UID_LABELS[1], || json!(uid));
 }
 
-fn labels_map<'a>(map: &'a mut Map<String, Value>, field: &str) -> &'a mut Map<String, Value> {
-    let entry = map.entry(field).or_insert(Value::Null);
+fn labels_map<'a>(map: &'a mut Map, field: &str) -> &'a mut Map {
+    let entry = map.get_or_insert_with(field, Value::default);
     if !entry.is_object() {
         *entry = json!({});
     }

@@ -4,7 +4,7 @@
 
 use crate::{kinds::Kind, meta, quantity::Quantity};
 use base64::{Engine, engine::general_purpose::STANDARD as BASE64};
-use serde_json::Value;
+use piecework_json::Value;
 
 const OLD_CLASS: &str = "volume.beta.kubernetes.io/storage-class";
 
@@ -74,7 +74,7 @@ fn blocks(text: &[u8]) -> Vec<String> {
 mod tests {
     use super::*;
     use crate::kinds::by_kind;
-    use serde_json::json;
+    use piecework_json::json;
 
     #[test]
     fn table() {

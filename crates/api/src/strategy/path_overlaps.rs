@@ -2,7 +2,7 @@
 //!
 //! In: a Pod's spec. Out: texts for `Warning` headers, in upstream's words. Never: an error.
 
-use serde_json::Value;
+use piecework_json::Value;
 
 /// Files of a volume that are compared with each other, and sentences: more would not be sent anyway.
 const COMPARED_FILES: usize = 100;

@@ -6,7 +6,7 @@
 
 use super::NODE_LOSS_TOLERATION_SECONDS;
 use crate::defaults;
-use serde_json::{Value, json};
+use piecework_json::{Value, json};
 
 /// Taints of nodes that are not ready, or not heard of.
 const NODE_LOSS_TAINTS: [&str; 2] = ["node.kubernetes.io/not-ready", "node.kubernetes.io/unreachable"];

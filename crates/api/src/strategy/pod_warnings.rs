@@ -6,7 +6,7 @@
 
 use super::{path_overlaps, port_warnings};
 use crate::{meta, names, quantity::Quantity};
-use serde_json::Value;
+use piecework_json::Value;
 use std::{collections::BTreeSet, net::IpAddr};
 
 /// Labels of nodes that have another name now.
@@ -206,7 +206,7 @@ fn addresses(spec: &Value, path: &str, warnings: &mut Vec<String>) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use piecework_json::json;
 
     #[test]
     fn every_surprise_has_its_sentence() {

@@ -3,7 +3,7 @@
 //! In: all containers. Out: one sentence per surprise. Never: two that cannot both be had (`validation`).
 
 use super::pod_warnings::{list, text};
-use serde_json::Value;
+use piecework_json::Value;
 use std::collections::BTreeMap;
 
 /// Ports that later ones are compared with, and sentences: more would not be sent anyway, and a request may name a hundred thousand ports.
@@ -65,7 +65,7 @@ fn names(containers: &[(&Value, String)], warnings: &mut Vec<String>) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use piecework_json::json;
 
     #[test]
     fn ports_and_their_names() {

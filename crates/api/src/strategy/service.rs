@@ -5,7 +5,7 @@
 
 use super::replace;
 use crate::node_port;
-use serde_json::{Value, json};
+use piecework_json::{Value, json};
 use std::collections::BTreeMap;
 
 /// Fields that go with the type, because a default or the server filled them in; and the types that have them.

@@ -4,7 +4,7 @@
 
 use super::pod_warnings;
 use crate::{cron, meta, names};
-use serde_json::Value;
+use piecework_json::Value;
 
 /// Above both limits an Indexed Job's progress may not fit its status (spec/jobs.md 2.3).
 pub const TRACKABLE_COMPLETIONS: i64 = 100_000;

@@ -11,7 +11,7 @@ mod tree;
 pub use rows::{CLAIM, HONOURED_JOB, HONOURED_POD, JOB, POD, SAFE_SYSCTLS, SERVICE, VOLUME};
 
 use crate::{kinds::Kind, status::FieldError};
-use serde_json::Value;
+use piecework_json::Value;
 use std::sync::LazyLock;
 use tree::Tree;
 

@@ -7,7 +7,7 @@ use crate::{
     schema::{self, Definition, Type},
     validation,
 };
-use serde_json::json;
+use piecework_json::json;
 
 fn refused(api_version: &str, kind: &str, object: Value) -> Vec<String> {
     refusals(by_kind(api_version, kind).unwrap(), &object).iter().map(ToString::to_string).collect()

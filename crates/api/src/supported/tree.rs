@@ -5,7 +5,7 @@
 
 use super::Refusal;
 use crate::status::FieldError;
-use serde_json::Value;
+use piecework_json::Value;
 use std::{collections::BTreeMap, fmt::Write};
 
 /// The name that stands for every item of a list.
@@ -57,7 +57,7 @@ impl Tree {
         match value {
             Value::Object(map) if !self.below.is_empty() => {
                 for (name, value) in map {
-                    let Some(field) = self.below.get(name) else { continue };
+                    let Some(field) = self.below.get(name.as_str()) else { continue };
                     path.push('.');
                     path.push_str(name);
                     field.walk(value, path, found);

@@ -5,7 +5,7 @@
 use super::{AGE, Column, NAME, NONE, created, text};
 use crate::{duration, meta};
 use jiff::Timestamp;
-use serde_json::{Value, json};
+use piecework_json::{Value, json};
 
 pub(super) const COLUMNS: &[Column] = &[
     NAME,

@@ -5,7 +5,7 @@
 use super::{AGE, CONTAINERS, Column, IMAGES, NAME, NONE, age, containers, created, job::SELECTOR, text};
 use crate::{meta, selector::LabelSelector};
 use jiff::Timestamp;
-use serde_json::{Value, json};
+use piecework_json::{Value, json};
 
 pub(super) const COLUMNS: &[Column] = &[
     NAME,

@@ -5,7 +5,7 @@
 use super::{Column, NAME, age, instant, text};
 use crate::meta;
 use jiff::Timestamp;
-use serde_json::{Value, json};
+use piecework_json::{Value, json};
 
 pub(super) const COLUMNS: &[Column] = &[
     ("Last Seen", "string", false, "io.k8s.api.core.v1.Event#lastTimestamp"),

@@ -5,7 +5,7 @@
 use super::{AGE, CONTAINERS, Column, IMAGES, NAME, NONE, containers, created, instant, seconds};
 use crate::{duration, meta, selector::LabelSelector};
 use jiff::Timestamp;
-use serde_json::{Value, json};
+use piecework_json::{Value, json};
 
 pub(super) const SELECTOR: Column = ("Selector", "string", true, "io.k8s.api.batch.v1.JobSpec#selector");
 pub(super) const COLUMNS: &[Column] = &[

@@ -15,7 +15,7 @@ mod storage;
 
 use crate::{duration, events, kinds::Kind, openapi::descriptions};
 use jiff::Timestamp;
-use serde_json::{Value, json};
+use piecework_json::{Value, json};
 
 /// What a column holds: (name, type, wide only, description). `DEFINITION#FIELD` stands for the text that is published about the field.
 type Column = (&'static str, &'static str, bool, &'static str);

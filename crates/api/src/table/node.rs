@@ -5,7 +5,7 @@
 use super::{AGE, Column, NAME, NONE, UNKNOWN, created, text};
 use crate::meta;
 use jiff::Timestamp;
-use serde_json::{Value, json};
+use piecework_json::{Value, json};
 
 pub(super) const COLUMNS: &[Column] = &[
     NAME,

@@ -5,7 +5,7 @@
 use super::{AGE, Column, NAME, NONE, created, labels, text};
 use crate::meta;
 use jiff::Timestamp;
-use serde_json::{Value, json};
+use piecework_json::{Value, json};
 use std::collections::BTreeSet;
 
 /// Endpoints and ports shown before the rest is only counted.

@@ -5,7 +5,7 @@
 use super::{AGE, Column, NAME, containers, created, labels, text};
 use crate::meta;
 use jiff::Timestamp;
-use serde_json::{Map, Value, json};
+use piecework_json::{Map, Text, Value, json};
 
 pub(super) fn columns(kind: &str) -> &'static [Column] {
     match kind {
@@ -126,7 +126,7 @@ fn subjects(binding: &Value, kind: &str) -> Value {
 
 /// (`requests.cpu: 1/4, pods: 0/2`, the same for `limits.`), by name.
 fn quota(object: &Value) -> (String, String) {
-    let mut hard: Vec<(&String, &str)> = object["status"]["hard"]
+    let mut hard: Vec<(&Text, &str)> = object["status"]["hard"]
         .as_object()
         .into_iter()
         .flatten()
@@ -134,7 +134,7 @@ fn quota(object: &Value) -> (String, String) {
         .collect();
     hard.sort();
     let (limits, requests): (Vec<_>, Vec<_>) = hard.into_iter().partition(|(name, _)| name.starts_with("limits."));
-    let print = |rows: Vec<(&String, &str)>| {
+    let print = |rows: Vec<(&Text, &str)>| {
         let used = |name: &str| object["status"]["used"][name].as_str().unwrap_or("0").to_owned();
         rows.into_iter().map(|(name, amount)| format!("{name}: {}/{amount}", used(name))).collect::<Vec<_>>().join(", ")
     };

@@ -5,7 +5,7 @@
 use super::{AGE, Column, NAME, created, text};
 use crate::{admission::storage_class::is_default, meta};
 use jiff::Timestamp;
-use serde_json::{Value, json};
+use piecework_json::{Value, json};
 
 const UNSET: &str = "<unset>";
 

@@ -7,7 +7,7 @@ use crate::{
     backoff_curve::{BASE_ANNOTATION, CAP_ANNOTATION, EXPECTED, delay},
     status::FieldError,
 };
-use serde_json::Value;
+use piecework_json::Value;
 
 pub fn annotations(metadata: &Value, path: &str, errors: &mut Vec<FieldError>) {
     for name in [BASE_ANNOTATION, CAP_ANNOTATION] {
@@ -27,7 +27,7 @@ mod tests {
         kinds,
         validation::{create, samples, update},
     };
-    use serde_json::{Value, json};
+    use piecework_json::{Value, json};
 
     fn found(errors: Vec<crate::status::FieldError>) -> Vec<String> {
         errors.into_iter().map(|error| format!("{}: {}", error.path, error.body())).collect()

@@ -4,7 +4,7 @@
 //! sign.
 
 use base64::{Engine, engine::general_purpose::STANDARD};
-use serde_json::Value;
+use piecework_json::Value;
 
 use super::read::{int, list, text};
 use crate::{
@@ -176,7 +176,7 @@ fn decoded(value: &Value) -> Option<String> {
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests {
-    use serde_json::json;
+    use piecework_json::json;
 
     use super::*;
 

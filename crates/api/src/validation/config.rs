@@ -8,7 +8,7 @@ use super::{
 };
 use crate::{names, status::FieldError};
 use base64::{Engine, engine::general_purpose::STANDARD as BASE64};
-use serde_json::{Map, Value, json};
+use piecework_json::{Map, Value, json};
 
 /// All values of a ConfigMap or Secret together, in bytes.
 const MAX_BYTES: usize = 1024 * 1024;
@@ -74,7 +74,7 @@ fn credentials(secret: &Value, key: &str, errors: &mut Vec<FieldError>) {
         return errors.push(FieldError::required(path, ""));
     }
     let content = BASE64.decode(secret["data"][key].as_str().unwrap_or_default()).unwrap_or_default();
-    if serde_json::from_slice::<Map<String, Value>>(&content).is_err() {
+    if serde_json::from_slice::<Map>(&content).is_err() {
         errors.push(FieldError::invalid(path, "<secret contents redacted>", "must be a JSON object"));
     }
 }

@@ -8,7 +8,7 @@ use super::{
     resources, security, spelling, volume,
 };
 use crate::{names, status::FieldError};
-use serde_json::Value;
+use piecework_json::Value;
 use std::collections::BTreeSet;
 
 /// Highest port number.

@@ -7,7 +7,7 @@ use super::{
     read::{non_negative, one_of, present, text},
 };
 use crate::{cron, meta, status::FieldError};
-use serde_json::Value;
+use piecework_json::Value;
 
 /// Longest name, in bytes: the names of its Jobs are up to 11 longer and become labels.
 pub const NAME_BYTES: usize = 52;

@@ -10,7 +10,7 @@ use crate::{
     kinds::{Kind, by_kind},
     strategy,
 };
-use serde_json::{Value, json};
+use piecework_json::{Value, json};
 
 fn kind() -> &'static Kind {
     by_kind("batch/v1", "CronJob").unwrap()

@@ -7,7 +7,7 @@ use super::{
     read::{NON_NEGATIVE, non_negative, one_of, present},
 };
 use crate::status::FieldError;
-use serde_json::Value;
+use piecework_json::Value;
 
 const PERCENTAGE: &str = "a valid percent string must be a numeric string followed by an ending '%' (e.g. '1%',  or '93%', regex used for validation is \
                           '[0-9]+%')";
@@ -56,7 +56,7 @@ fn amount(value: &Value, path: &str, errors: &mut Vec<FieldError>) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use piecework_json::json;
 
     #[test]
     fn table() {

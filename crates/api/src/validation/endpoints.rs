@@ -8,7 +8,7 @@ use super::{
     service::{PROTOCOLS, VALID_IP, application, port_number},
 };
 use crate::{names, status::FieldError};
-use serde_json::Value;
+use piecework_json::Value;
 use std::{collections::BTreeSet, net::IpAddr};
 
 /// Most endpoints of one slice.

@@ -4,7 +4,7 @@
 
 use super::read::{list, present, text};
 use crate::{names, quantity, status::FieldError};
-use serde_json::Value;
+use piecework_json::Value;
 
 /// Pod fields that may become variables; labels and annotations with a key in brackets come on top.
 const POD_FIELDS: &[&str] = &[

@@ -8,7 +8,7 @@ use super::{
     read::{list, text},
 };
 use crate::status::FieldError;
-use serde_json::Value;
+use piecework_json::Value;
 use std::collections::BTreeSet;
 
 /// Fields for what a Pod's work depends on, which such a container is not for.
@@ -75,7 +75,7 @@ pub fn update(new: &Value, old: &Value, errors: &mut Vec<FieldError>) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use piecework_json::json;
 
     #[test]
     fn what_may_be_added_to_a_running_pod() {

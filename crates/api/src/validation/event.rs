@@ -8,7 +8,7 @@ use super::{
     read::{int, present, text},
 };
 use crate::{events, meta, names, status::FieldError};
-use serde_json::{Value, json};
+use piecework_json::{Value, json};
 
 /// Longest reason, action, and name of an instance; longest message, in bytes (API reference, Event of events.k8s.io/v1).
 const MAX_WORD: usize = 128;

@@ -12,7 +12,7 @@ use crate::{
     status::FieldError,
     strategy::{CONTROLLER_UID_LABELS, JOB_NAME_LABELS},
 };
-use serde_json::{Value, json};
+use piecework_json::{Value, json};
 
 /// Largest parallelism and maxFailedIndexes of an Indexed Job (spec/jobs.md, appendix B).
 pub const INDEXED_PARALLELISM: i64 = 100_000;

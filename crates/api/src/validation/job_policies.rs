@@ -7,7 +7,7 @@ use super::{
     read::{int, invalid_whole, list, non_negative, one_of, present, text},
 };
 use crate::{names, status::FieldError};
-use serde_json::Value;
+use piecework_json::Value;
 use std::collections::BTreeSet;
 
 /// Most rules of either policy (spec/jobs.md, appendix B, as the next three).

@@ -8,7 +8,7 @@ use super::{
 };
 use crate::status::FieldError;
 use jiff::Timestamp;
-use serde_json::Value;
+use piecework_json::Value;
 use std::collections::BTreeSet;
 
 fn condition_is(status: &Value, kind: &str, value: &str) -> bool {

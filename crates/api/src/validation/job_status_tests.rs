@@ -5,7 +5,7 @@ use super::{
     samples::{job, texts, with},
     status_update,
 };
-use serde_json::{Value, json};
+use piecework_json::{Value, json};
 
 #[test]
 fn status_writes() {

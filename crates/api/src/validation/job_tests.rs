@@ -7,7 +7,7 @@ use super::{
     update,
 };
 use crate::kinds::{Kind, by_kind};
-use serde_json::{Value, json};
+use piecework_json::{Value, json};
 
 pub(super) fn kind() -> &'static Kind {
     by_kind("batch/v1", "Job").unwrap()

@@ -7,7 +7,7 @@ use super::{
     read::{int, list, present, text},
 };
 use crate::status::FieldError;
-use serde_json::{Value, json};
+use piecework_json::{Value, json};
 
 /// All of them, in upstream's order.
 pub fn rules(new: &Value, old: &Value, errors: &mut Vec<FieldError>) {
@@ -93,7 +93,7 @@ fn copy_field(target: &mut Value, source: &Value, parent: &str, field: &str) {
     let value = source.pointer(parent).and_then(|p| p.get(field)).cloned();
     if let Some(map) = target.pointer_mut(parent).and_then(Value::as_object_mut) {
         match value {
-            Some(value) => map.insert(field.to_owned(), value),
+            Some(value) => map.insert(field, value),
             None => map.remove(field),
         };
     }

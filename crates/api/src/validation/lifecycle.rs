@@ -8,7 +8,7 @@ use super::{
     spelling,
 };
 use crate::{defaults::TERMINATION_GRACE_PERIOD_SECONDS, status::FieldError};
-use serde_json::Value;
+use piecework_json::Value;
 use std::collections::BTreeSet;
 
 /// Most restart rules of one container (KEP-5307).
@@ -204,7 +204,7 @@ fn exactly(object: &Value, field: &str, allowed: &[&str], path: &str, errors: &m
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use piecework_json::json;
 
     use super::*;
 

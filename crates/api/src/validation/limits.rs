@@ -9,7 +9,7 @@ use super::{
     resources::parse,
 };
 use crate::{names, quantity::Quantity, status::FieldError};
-use serde_json::{Value, json};
+use piecework_json::{Value, json};
 use std::collections::BTreeSet;
 
 const SCOPES: &[&str] = &["Terminating", "NotTerminating", "BestEffort", "NotBestEffort", "PriorityClass", "CrossNamespacePodAffinity"];
@@ -119,7 +119,7 @@ pub fn limit_range(range: &Value, errors: &mut Vec<FieldError>) {
         }
         resources(item, &["maxLimitRequestRatio"], &path, errors);
         let fields: &[&str] = if of_type == "Pod" { &["min", "max"] } else { &["min", "max", "default", "defaultRequest"] };
-        let named: BTreeSet<&String> =
+        let named: BTreeSet<_> =
             fields.iter().chain(&["maxLimitRequestRatio"]).flat_map(|field| entries(&item[*field])).map(|(name, _)| name).collect();
         for name in named {
             ordered(item, name, of_type != "Pod", &path, errors);

@@ -4,7 +4,7 @@
 
 use super::read::{entries, list, text};
 use crate::{kinds::Kind, meta, names, status::FieldError};
-use serde_json::{Map, Value, json};
+use piecework_json::{Map, Value, json};
 
 /// Fields of an owner reference in the order of upstream's type.
 const OWNER_ORDER: &[&str] = &["apiVersion", "kind", "name", "uid", "controller", "blockOwnerDeletion"];
@@ -212,6 +212,6 @@ pub fn selector(selector: &Value, path: &str, errors: &mut Vec<FieldError>) {
 }
 
 /// Labels as a map, or none.
-pub fn labels_of(metadata: &Value) -> Option<&Map<String, Value>> {
+pub fn labels_of(metadata: &Value) -> Option<&Map> {
     metadata["labels"].as_object()
 }

@@ -42,7 +42,7 @@ mod volume;
 pub use metadata::ANNOTATIONS_BYTES;
 
 use crate::{events, kinds::Kind, status::FieldError, supported};
-use serde_json::Value;
+use piecework_json::Value;
 use std::collections::BTreeSet;
 
 /// Rules of a new object, and refusals of what this version does not run.

@@ -7,7 +7,7 @@ use super::{
     read::{int, list, present, text},
 };
 use crate::{names, status::FieldError};
-use serde_json::Value;
+use piecework_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Affinity to other Pods.
@@ -142,7 +142,7 @@ pub fn gates(spec: &Value, path: &str, errors: &mut Vec<FieldError>) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use piecework_json::json;
 
     #[test]
     fn rules_of_neighbours() {

@@ -7,8 +7,8 @@ use super::{
     update,
 };
 use crate::kinds::{by_kind, kinds};
+use piecework_json::{Value, json};
 use proptest::prelude::*;
-use serde_json::{Value, json};
 
 fn assert_errors(found: Vec<String>, expected: &[&str], what: &str) {
     let fits = found.len() == expected.len() && found.iter().zip(expected).all(|(f, e)| f.starts_with(e));

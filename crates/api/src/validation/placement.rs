@@ -7,7 +7,7 @@ use super::{
     read::{list, one_of, present, text},
 };
 use crate::{names, status::FieldError};
-use serde_json::Value;
+use piecework_json::Value;
 
 /// `affinity`, to nodes and to other Pods.
 pub fn affinity(spec: &Value, path: &str, errors: &mut Vec<FieldError>) {

@@ -8,7 +8,7 @@ use super::{
     security, volume,
 };
 use crate::{names, status::FieldError};
-use serde_json::Value;
+use piecework_json::Value;
 use std::collections::BTreeSet;
 
 /// A bare Pod, and what only a new one must fulfil.

@@ -7,7 +7,7 @@ use super::{
     volume,
 };
 use crate::status::FieldError;
-use serde_json::Value;
+use piecework_json::Value;
 
 const MIRROR: &str = "kubernetes.io/config.mirror";
 const DELETION_COST: &str = "controller.kubernetes.io/pod-deletion-cost";
@@ -55,7 +55,7 @@ fn is_cost(text: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use piecework_json::json;
 
     #[test]
     fn costs_mirrors_and_profiles() {

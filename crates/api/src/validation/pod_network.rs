@@ -7,7 +7,7 @@ use super::{
     spelling,
 };
 use crate::{names, status::FieldError};
-use serde_json::Value;
+use piecework_json::Value;
 use std::net::IpAddr;
 
 /// What resolvers take.
@@ -100,7 +100,7 @@ pub(super) fn address(value: &Value, path: &str, errors: &mut Vec<FieldError>) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use piecework_json::json;
 
     #[test]
     fn names_and_resolvers() {

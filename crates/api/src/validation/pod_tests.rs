@@ -7,7 +7,7 @@ use super::{
     status_update,
 };
 use crate::kinds::{Kind, by_kind};
-use serde_json::{Value, json};
+use piecework_json::{Value, json};
 
 fn kind() -> &'static Kind {
     by_kind("v1", "Pod").unwrap()

@@ -7,7 +7,7 @@ use super::{
     read::{int, list, text},
 };
 use crate::{names, status::FieldError};
-use serde_json::Value;
+use piecework_json::{Text, Value};
 use std::collections::BTreeSet;
 
 /// What the error about everything else names.
@@ -57,7 +57,7 @@ pub fn update(new: &Value, old: &Value, errors: &mut Vec<FieldError>) {
 fn put(target: &mut Value, source: &Value, field: &str) {
     let Some(map) = target.as_object_mut() else { return };
     match source.get(field) {
-        Some(value) => map.insert(field.to_owned(), value.clone()),
+        Some(value) => map.insert(field, value.clone()),
         None => map.remove(field),
     };
 }
@@ -68,9 +68,9 @@ fn compare(new: &Value, old: &Value, path: &str, lines: &mut String) {
     match (new, old) {
         _ if new == old || (empty(new) && empty(old)) => {}
         (Value::Object(after), Value::Object(before)) => {
-            let fields: BTreeSet<&String> = after.keys().chain(before.keys()).collect();
+            let fields: BTreeSet<&Text> = after.keys().chain(before.keys()).collect();
             for field in fields {
-                let path = if path.is_empty() { field.clone() } else { format!("{path}.{field}") };
+                let path = if path.is_empty() { field.to_string() } else { format!("{path}.{field}") };
                 compare(&new[field.as_str()], &old[field.as_str()], &path, lines);
             }
         }

@@ -8,7 +8,7 @@ use super::{
     volume::{file_path, key_to_path, mode},
 };
 use crate::status::FieldError;
-use serde_json::Value;
+use piecework_json::Value;
 use std::collections::BTreeSet;
 
 /// Shortest and longest validity of a token in a volume, in seconds.
@@ -98,7 +98,7 @@ fn downward_file(item: &Value, path: &str, errors: &mut Vec<FieldError>) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use piecework_json::json;
 
     fn check(volume: Value) -> String {
         let mut errors = vec![];

@@ -8,7 +8,7 @@ use super::{
     read::{list, one_of, present, text},
 };
 use crate::{kinds::Kind, names, status::FieldError};
-use serde_json::Value;
+use piecework_json::Value;
 
 /// Group of roles, and of subjects that are no ServiceAccounts.
 pub const GROUP: &str = "rbac.authorization.k8s.io";
@@ -119,7 +119,7 @@ mod tests {
     use super::super::create;
     use super::*;
     use crate::{defaults, kinds};
-    use serde_json::json;
+    use piecework_json::json;
 
     fn check(kind: &str, mut fields: Value) -> String {
         let kind = kinds::by_kind("rbac.authorization.k8s.io/v1", kind).unwrap();

@@ -3,7 +3,7 @@
 //! In: a value. Out: borrowed parts; absent, null and wrong types read as empty. Never: an error, a copy.
 
 use crate::status::{FieldError, FieldErrorKind};
-use serde_json::{Map, Value};
+use piecework_json::{Map, Text, Value};
 
 /// A text field, "" when absent.
 pub fn text<'a>(object: &'a Value, field: &str) -> &'a str {
@@ -22,7 +22,7 @@ pub fn present(object: &Value, field: &str) -> bool {
     !object[field].is_null()
 }
 /// The entries of a map.
-pub fn entries(object: &Value) -> impl Iterator<Item = (&String, &Value)> {
+pub fn entries(object: &Value) -> impl Iterator<Item = (&Text, &Value)> {
     object.as_object().into_iter().flat_map(Map::iter)
 }
 

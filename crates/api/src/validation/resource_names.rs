@@ -4,7 +4,7 @@
 
 use super::{read::NON_NEGATIVE, resources::parse};
 use crate::{names, status::FieldError};
-use serde_json::Value;
+use piecework_json::Value;
 
 /// What containers ask for.
 const CONTAINER: &[&str] = &["cpu", "memory", "ephemeral-storage"];

@@ -4,7 +4,7 @@
 
 use super::{read::entries, resource_names};
 use crate::{quantity::Quantity, status::FieldError};
-use serde_json::Value;
+use piecework_json::Value;
 
 /// Every rule of the resources at `path`.
 pub fn all(resources: &Value, path: &str, errors: &mut Vec<FieldError>) {

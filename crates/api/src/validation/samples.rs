@@ -3,7 +3,7 @@
 #![allow(clippy::unwrap_used)]
 
 use crate::{defaults, kinds::by_kind, strategy};
-use serde_json::{Value, json};
+use piecework_json::{Value, json};
 
 /// As the API server would store it, the seed's Job.
 pub(crate) fn job() -> Value {

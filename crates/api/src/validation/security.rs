@@ -7,7 +7,7 @@ use super::{
     volume,
 };
 use crate::status::{FieldError, structure};
-use serde_json::{Value, json};
+use piecework_json::{Value, json};
 use std::collections::BTreeSet;
 
 /// Largest uid, gid and group.

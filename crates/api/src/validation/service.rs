@@ -8,7 +8,7 @@ use super::{
     spelling,
 };
 use crate::{cluster_ip, names, node_port, status::FieldError};
-use serde_json::{Value, json};
+use piecework_json::{Value, json};
 use std::{collections::BTreeSet, net::IpAddr};
 
 /// Protocols of ports, sorted.

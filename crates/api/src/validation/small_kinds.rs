@@ -12,7 +12,7 @@ use crate::{
     meta, names,
     status::FieldError,
 };
-use serde_json::{Value, json};
+use piecework_json::{Value, json};
 use std::{collections::BTreeSet, net::IpAddr};
 
 /// Upstream names the field twice.

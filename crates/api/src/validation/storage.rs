@@ -8,7 +8,7 @@ use super::{
     read::{entries, list, one_of, present, shaped, text},
 };
 use crate::{names, quantity::Quantity, status::FieldError};
-use serde_json::{Value, json};
+use piecework_json::{Value, json};
 
 const MODES: &[&str] = &["ReadOnlyMany", "ReadWriteMany", "ReadWriteOnce", "ReadWriteOncePod"];
 const POLICIES: &[&str] = &["Delete", "Recycle", "Retain"];
@@ -95,7 +95,7 @@ pub fn volume(volume: &Value, old: Option<&Value>, errors: &mut Vec<FieldError>)
     }
     one_of(spec, "spec", "persistentVolumeReclaimPolicy", POLICIES, errors);
     node_affinity(&spec["nodeAffinity"], errors);
-    let sources: Vec<&String> = entries(spec).filter(|(name, value)| !value.is_null() && is_source(name)).map(|(name, _)| name).collect();
+    let sources: Vec<_> = entries(spec).filter(|(name, value)| !value.is_null() && is_source(name)).map(|(name, _)| name).collect();
     if sources.is_empty() {
         errors.push(FieldError::required("spec", "must specify a volume type"));
     }

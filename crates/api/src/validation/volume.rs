@@ -7,7 +7,7 @@ use super::{
     read::{int, list, one_of, present, text},
 };
 use crate::{names, quantity::Quantity, status::FieldError};
-use serde_json::Value;
+use piecework_json::Value;
 use std::collections::BTreeSet;
 
 pub(super) const HOST_PATH_TYPES: &[&str] =

@@ -4,7 +4,7 @@
 //! public description of the cluster.
 
 use piecework_api::{bootstrap_token, certificates::NODES};
-use serde_json::{Value, json};
+use piecework_json::{Value, json};
 
 use super::{Rule, rbac::GROUP};
 use crate::authentication::{ANONYMOUS, AUTHENTICATED, UNAUTHENTICATED};
@@ -218,7 +218,7 @@ fn role(name: &str, rules: Vec<Rule>) -> Value {
 /// The sum of everything labelled for `of`, itself labelled for another sum.
 fn sum(name: &str, of: &str, to: Option<&str>) -> Value {
     let mut role = role(name, Vec::new());
-    role["aggregationRule"] = json!({"clusterRoleSelectors": [{"matchLabels": {format!("{AGGREGATE}{of}"): "true"}}]});
+    role["aggregationRule"] = json!({"clusterRoleSelectors": [{"matchLabels": {(format!("{AGGREGATE}{of}")): "true"}}]});
     if let Some(to) = to {
         role["metadata"]["labels"][format!("{AGGREGATE}{to}")] = json!("true");
     }

@@ -4,7 +4,7 @@
 //! that hands out nothing.
 
 use piecework_api::{kinds::Kind, meta, status::Status};
-use serde_json::Value;
+use piecework_json::Value;
 
 use super::{
     Attributes, ResourceAttributes, Rule, all_powerful, allowed,

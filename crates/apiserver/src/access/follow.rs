@@ -1,8 +1,8 @@
 //! A view of a part of the store that is brought up to date when somebody asks.
 //!
 //! In: a prefix, the store. Out: every entry of the first look, then every change, in order. Never: a task of its own, a view that lacks a
-//! change which was acknowledged before the question: the store hands changes to watchers before it shows their revision. Where nobody asks
-//! for long, the watch overflows and the next question looks at everything again.
+//! change which was acknowledged before the question: the store hands changes to watchers before it shows their revision. When the watch
+//! overflows, the next question looks at everything again.
 
 use piecework_store::{Entry, Error as StoreError, Watch};
 use tokio::sync::{MappedMutexGuard, Mutex, MutexGuard, mpsc::error::TryRecvError};
@@ -40,6 +40,14 @@ impl<V: View + Default> Follower<V> {
         let mut followed = self.followed.lock().await;
         followed.catch_up(state, &self.prefix).await?;
         Ok(MutexGuard::map(followed, |followed| &mut followed.view))
+    }
+
+    /// Takes in the changes that wait for the next question, and hold their objects meanwhile. An error shows at that question.
+    pub(crate) async fn keep_up(&self, state: &State) {
+        let mut followed = self.followed.lock().await;
+        if followed.watch.is_some() {
+            let _ = followed.catch_up(state, &self.prefix).await;
+        }
     }
 }
 

@@ -45,6 +45,14 @@ impl Default for Access {
     }
 }
 
+impl Access {
+    /// For now and then: an idle server asks nothing, and would keep thousands of Pods that were deleted since.
+    pub(crate) async fn keep_up(&self, state: &State) {
+        self.rbac.keep_up(state).await;
+        self.nodes.keep_up(state).await;
+    }
+}
+
 /// Why an identity may do something; None: nothing allows it.
 pub(crate) async fn allowed(state: &State, identity: &Identity, asked: &Attributes) -> Outcome<Option<String>> {
     if all_powerful(identity) {

@@ -9,8 +9,8 @@ use std::{
 };
 
 use piecework_api::kinds;
+use piecework_json::Value;
 use piecework_store::Entry;
-use serde_json::Value;
 
 use super::follow::View;
 use crate::state::State;
@@ -139,7 +139,7 @@ fn references(spec: &Value) -> BTreeSet<(Used, String)> {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use piecework_json::json;
 
     use super::*;
 

@@ -10,7 +10,7 @@ use piecework_api::{
     selector::FieldSelector,
     status::Status,
 };
-use serde_json::Value;
+use piecework_json::Value;
 
 use super::{Attributes, ResourceAttributes, node_index::Used};
 use crate::{authentication::Identity, failure::Outcome, get, state::State};
@@ -127,7 +127,7 @@ pub(crate) fn check_write(by: &Identity, kind: &Kind, old: Option<&Value>, new: 
             let before = old.and_then(meta::labels).unwrap_or(&empty);
             let after = meta::labels(new).unwrap_or(&empty);
             let changed =
-                before.keys().chain(after.keys()).find(|label| !node_labels::may_set(label) && before.get(*label) != after.get(*label));
+                before.keys().chain(after.keys()).find(|label| !node_labels::may_set(label) && before.get(label) != after.get(label));
             if let Some(label) = changed {
                 return refuse(format!("is not allowed to modify labels: {label}"));
             }
@@ -195,7 +195,7 @@ pub(crate) fn may_bind_token(by: &Identity, accounts: &Kind, account: &str, pod:
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use piecework_json::json;
 
     use super::*;
 

@@ -5,8 +5,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use piecework_json::Value;
 use piecework_store::Entry;
-use serde_json::Value;
 
 use super::{Attributes, Rule, follow::View};
 use crate::{authentication::Identity, state::State, tokens};
@@ -179,7 +179,7 @@ fn binding(object: &Value, namespace: &str) -> Option<Binding> {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use piecework_json::json;
 
     use super::*;
     use crate::access::ResourceAttributes;

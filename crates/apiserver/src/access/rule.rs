@@ -2,8 +2,8 @@
 //!
 //! In: a rule as stored, a question. Out: whether the rule allows it. Never: a meaning for "everything" other than `*`.
 
+use piecework_json::{ToValue, Value};
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
 
 use super::{Attributes, ResourceAttributes};
 
@@ -27,6 +27,12 @@ fn texts(list: &[&str]) -> Vec<String> {
     list.iter().map(|text| (*text).to_owned()).collect()
 }
 
+impl ToValue for Rule {
+    fn to_value(&self) -> Value {
+        piecework_json::to_value(self).expect("lists of texts are JSON")
+    }
+}
+
 impl Rule {
     pub(crate) fn of(verbs: &[&str], groups: &[&str], resources: &[&str]) -> Self {
         Rule { verbs: texts(verbs), api_groups: texts(groups), resources: texts(resources), ..Rule::default() }
@@ -48,7 +54,7 @@ impl Rule {
 
     /// The rules of a role or ClusterRole.
     pub(crate) fn all_of(role: &Value) -> Vec<Rule> {
-        role["rules"].as_array().into_iter().flatten().filter_map(|rule| serde_json::from_value(rule.clone()).ok()).collect()
+        role["rules"].as_array().into_iter().flatten().filter_map(|rule| piecework_json::from_value(&rule.clone()).ok()).collect()
     }
 
     pub(crate) fn allows(&self, asked: &Attributes) -> bool {

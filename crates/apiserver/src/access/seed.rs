@@ -7,8 +7,8 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use piecework_api::{kinds, meta, rbac::aggregated_rules, status::Status};
+use piecework_json::{Value, json};
 use piecework_store::{Error as StoreError, Expect, Op, Revision, Transaction};
-use serde_json::{Value, json};
 
 use super::{defaults, rbac::PREFIX};
 use crate::{

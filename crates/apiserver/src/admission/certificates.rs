@@ -9,7 +9,7 @@ use piecework_api::{
     certificates::{API_CLIENT, Request},
     status::Status,
 };
-use serde_json::{Value, json};
+use piecework_json::{Value, json};
 
 use super::Review;
 use crate::{
@@ -33,13 +33,13 @@ pub(super) fn complete(review: &Review<'_>, object: &mut Value) {
         spec.remove(field);
     }
     let by = review.by;
-    spec.insert("username".into(), json!(by.user));
+    spec.insert("username", json!(by.user));
     if !by.uid.is_empty() {
-        spec.insert("uid".into(), json!(by.uid));
+        spec.insert("uid", json!(by.uid));
     }
-    spec.insert("groups".into(), json!(by.groups));
+    spec.insert("groups", json!(by.groups));
     if !by.extra.is_empty() {
-        spec.insert("extra".into(), json!(by.extra));
+        spec.insert("extra", json!(by.extra));
     }
 }
 

@@ -9,7 +9,7 @@ use piecework_api::{
     cluster_ip, defaults, meta,
     status::{FieldError, Status},
 };
-use serde_json::{Value, json};
+use piecework_json::{Value, json};
 
 use super::Review;
 use crate::failure::Outcome;

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use piecework_api::{admission::limit_range, status::Status};
-use serde_json::Value;
+use piecework_json::Value;
 
 use super::Review;
 use crate::{decoded::Decoded, failure::Outcome};

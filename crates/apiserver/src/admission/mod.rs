@@ -29,8 +29,8 @@ use piecework_api::{
     defaults,
     kinds::{self, Kind},
 };
+use piecework_json::Value;
 use piecework_store::{Expect, Op};
-use serde_json::Value;
 use tokio::sync::MutexGuard;
 
 use crate::{

@@ -4,7 +4,7 @@
 //! names one has its turn until the object is stored, as for addresses.
 
 use piecework_api::{meta, node_port, status::Status};
-use serde_json::Value;
+use piecework_json::Value;
 
 use super::{Review, Turn};
 use crate::failure::Outcome;

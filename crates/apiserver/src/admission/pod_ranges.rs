@@ -9,7 +9,7 @@ use piecework_api::{
     cluster_ip, meta,
     status::{FieldError, Status},
 };
-use serde_json::Value;
+use piecework_json::Value;
 
 use super::{Review, all};
 use crate::{access::nodes, failure::Outcome};

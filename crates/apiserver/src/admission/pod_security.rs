@@ -9,7 +9,7 @@ use piecework_api::{
     kinds, meta,
     status::Status,
 };
-use serde_json::Value;
+use piecework_json::Value;
 
 use super::Review;
 use crate::{failure::Outcome, get};

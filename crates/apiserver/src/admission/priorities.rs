@@ -4,7 +4,7 @@
 //! Pod that is only updated: what a class says later changes no Pod.
 
 use piecework_api::{admission::priority, meta, status::Status};
-use serde_json::Value;
+use piecework_json::Value;
 
 use super::Review;
 use crate::failure::Outcome;

@@ -15,8 +15,8 @@ use piecework_api::{
     meta,
     status::Status,
 };
+use piecework_json::Value;
 use piecework_store::{Expect, Op};
-use serde_json::Value;
 use tokio::sync::{Mutex, MutexGuard};
 
 use crate::{decoded::Decoded, failure::Outcome, keys, state::State};

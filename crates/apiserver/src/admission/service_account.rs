@@ -4,7 +4,7 @@
 //! does not exist. Never: a look at a Pod that is only updated: the account may go while its Pods run on.
 
 use piecework_api::{kinds, status::Status};
-use serde_json::Value;
+use piecework_json::Value;
 
 use super::{Review, token_volume};
 use crate::{bootstrap, decoded::Decoded, failure::Outcome, get};

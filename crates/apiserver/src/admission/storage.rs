@@ -7,7 +7,7 @@ use piecework_api::{
     admission::storage_class::{self, requested},
     status::Status,
 };
-use serde_json::Value;
+use piecework_json::Value;
 
 use super::Review;
 use crate::failure::Outcome;

@@ -5,7 +5,7 @@
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use piecework_api::{kinds, meta, status::Status};
-use serde_json::{Value, json};
+use piecework_json::{Value, json};
 
 use super::Review;
 use crate::{failure::Outcome, get, tokens};

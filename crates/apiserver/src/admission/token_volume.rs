@@ -4,7 +4,7 @@
 //! such volume.
 
 use piecework_api::names;
-use serde_json::{Value, json};
+use piecework_json::{Value, json};
 
 use crate::{bootstrap, state::State};
 

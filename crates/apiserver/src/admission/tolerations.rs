@@ -3,7 +3,7 @@
 //!
 //! In: a new Pod. Out: its tolerations of nodes that are not ready or unreachable. Never: over what the Pod says itself.
 
-use serde_json::{Value, json};
+use piecework_json::{Value, json};
 
 use super::Review;
 

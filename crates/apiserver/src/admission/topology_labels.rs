@@ -3,7 +3,7 @@
 //! In: the name of a node. Out: labels for a Pod that is new there or has just got it. Never: a refusal.
 
 use piecework_api::kinds;
-use serde_json::Value;
+use piecework_json::Value;
 
 use crate::{failure::Outcome, get, state::State};
 

@@ -30,7 +30,7 @@ impl Pki {
         let server = if server.starts_with("https://") { server.to_owned() } else { format!("https://{server}") };
         let encode = |pem: &str| STANDARD.encode(pem);
         // JSON strings are YAML strings, so names need no rules of their own.
-        let quote = |text: &str| serde_json::Value::from(text).to_string();
+        let quote = |text: &str| piecework_json::Value::from(text).to_string();
         let (server, user) = (quote(&server), quote(user));
         let (ca, certificate, key) = (encode(&self.ca_pem), encode(&certificate), encode(&key));
         let text = format!(

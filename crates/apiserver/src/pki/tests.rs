@@ -151,7 +151,7 @@ fn a_kubeconfig_is_yaml_with_all_parts() {
     let dir = tempfile::tempdir().unwrap();
     let pki = Pki::open(dir.path()).unwrap();
     let text = pki.kubeconfig("127.0.0.1:6443", "admin", &["system:masters"]).unwrap();
-    let value: serde_json::Value = serde_saphyr::from_slice(text.as_bytes()).unwrap();
+    let value: piecework_json::Value = serde_saphyr::from_slice(text.as_bytes()).unwrap();
     assert_eq!(value["clusters"][0]["cluster"]["server"], "https://127.0.0.1:6443");
     assert_eq!(value["contexts"][0]["context"]["user"], value["users"][0]["name"]);
     let data = value["clusters"][0]["cluster"]["certificate-authority-data"].as_str().unwrap();

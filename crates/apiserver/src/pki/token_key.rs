@@ -6,13 +6,13 @@
 use std::sync::Arc;
 
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
+use piecework_json::{Value, json};
 use rcgen::{KeyPair, PKCS_ECDSA_P256_SHA256};
 use ring::{
     rand::SystemRandom,
     signature::{ECDSA_P256_SHA256_FIXED, ECDSA_P256_SHA256_FIXED_SIGNING, EcdsaKeyPair, KeyPair as _, UnparsedPublicKey},
 };
 use rustls::pki_types::{PrivatePkcs8KeyDer, pem::PemObject};
-use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 
 use super::{Error, error::invalid};

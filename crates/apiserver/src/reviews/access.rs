@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 
 use piecework_api::status::{FieldError, Status};
-use serde_json::{Value, json};
+use piecework_json::{Value, json};
 
 use crate::{
     access::{self, Attributes, ResourceAttributes},
@@ -25,7 +25,7 @@ pub(super) async fn of_subject(exchange: &Exchange, kind: &str, namespace: Optio
     let spec = &review["spec"];
     let list = |value: &Value| value.as_array().into_iter().flatten().filter_map(Value::as_str).map(str::to_owned).collect::<Vec<_>>();
     let extra: BTreeMap<String, Vec<String>> =
-        spec["extra"].as_object().into_iter().flatten().map(|(key, values)| (key.clone(), list(values))).collect();
+        spec["extra"].as_object().into_iter().flatten().map(|(key, values)| (key.to_string(), list(values))).collect();
     let subject = Identity {
         user: spec["user"].as_str().unwrap_or("").to_owned(),
         groups: list(&spec["groups"]),

@@ -4,7 +4,7 @@
 //! hold.
 
 use piecework_api::status::Status;
-use serde_json::{Value, json};
+use piecework_json::{Value, json};
 
 use crate::{authentication, failure::Outcome, state::Exchange, tokens};
 

@@ -11,7 +11,7 @@ use piecework_api::{
     decode::{self, FieldValidation},
     kinds::Kind,
 };
-use serde_json::{Value, json};
+use piecework_json::{Value, json};
 
 use crate::{binding, body, failure::Outcome, negotiation, respond::Answer, state::Exchange};
 

@@ -3,7 +3,7 @@
 //! In: a namespace. Out: rules. Never: a claim to be complete for node agents, whose rights depend on the Pods they have.
 
 use piecework_api::status::Status;
-use serde_json::{Value, json};
+use piecework_json::{Value, json};
 
 use crate::{
     access::{self, Rule, nodes},

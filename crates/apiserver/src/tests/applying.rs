@@ -1,6 +1,6 @@
 //! Server-side apply through the router (spec/api.md 6.10); the merge itself has its tables in the api crate.
 
-use serde_json::{Value, json};
+use piecework_json::{Value, json};
 
 use super::{CONFIGMAPS, JOBS, PODS, Server, server};
 

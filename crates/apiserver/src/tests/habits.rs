@@ -1,7 +1,7 @@
 //! What clients have come to rely on beside the rules that are written down.
 
 use futures::future::join_all;
-use serde_json::{Value, json};
+use piecework_json::{Value, json};
 
 use super::{CONFIGMAPS, PODS, server};
 
@@ -16,7 +16,7 @@ async fn writers_without_a_version_all_succeed() {
     let path = format!("{CONFIGMAPS}/c");
     let writes = (0..100).map(|number| {
         let (server, path) = (&server, &path);
-        async move { server.merge(path, &json!({"data": {format!("k{number}"): "x"}})).await.code }
+        async move { server.merge(path, &json!({"data": {(format!("k{number}")): "x"}})).await.code }
     });
     assert_eq!(join_all(writes).await, vec![200; 100]);
     assert_eq!(server.get(&path).await.expect(200)["data"].as_object().unwrap().len(), 101);

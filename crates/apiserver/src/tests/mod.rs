@@ -30,8 +30,8 @@ use futures::StreamExt;
 use http::{HeaderMap, Request, StatusCode};
 use http_body_util::BodyExt;
 use jiff::Timestamp;
+use piecework_json::{Value, json};
 use piecework_store::{EmbeddedOptions, EmbeddedStore, Store};
-use serde_json::{Value, json};
 use tempfile::TempDir;
 use tower::ServiceExt;
 

@@ -217,7 +217,7 @@ async fn concurrent_patches_are_all_applied() {
     let server = server().await;
     server.post(CONFIGMAPS, &configmap("a", json!({}))).await.expect(201);
     let path = format!("{CONFIGMAPS}/a");
-    let patches: Vec<Value> = (0..5).map(|i| json!({"data": {format!("k{i}"): "v"}})).collect();
+    let patches: Vec<Value> = (0..5).map(|i| json!({"data": {(format!("k{i}")): "v"}})).collect();
     let replies = futures::future::join_all(patches.iter().map(|patch| server.merge(&path, patch))).await;
     for reply in &replies {
         reply.expect(200);

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use jiff::{SignedDuration, Timestamp};
 use piecework_api::{kinds, meta};
-use serde_json::Value;
+use piecework_json::Value;
 
 use super::{
     claims::{Claims, Object},

@@ -5,8 +5,8 @@
 //! `none`), a judgement on the claims.
 
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
+use piecework_json::json;
 use serde::Deserialize;
-use serde_json::json;
 
 use super::{INVALID, ISSUER, claims::Claims};
 use crate::pki::{TOKEN_ALGORITHM, TokenKey};

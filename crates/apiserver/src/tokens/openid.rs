@@ -5,7 +5,7 @@
 use axum::body::Body;
 use bytes::Bytes;
 use http::{HeaderValue, Response, StatusCode, header};
-use serde_json::{Value, json};
+use piecework_json::{Value, json};
 
 use super::ISSUER;
 use crate::{

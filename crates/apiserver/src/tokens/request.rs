@@ -12,7 +12,7 @@ use piecework_api::{
     status::{FieldError, Status},
     strategy,
 };
-use serde_json::{Value, json};
+use piecework_json::{Value, json};
 
 use super::{
     ISSUER,

@@ -4,6 +4,7 @@
 //! Never: polls; gives up (it retries for ever, with bounded delays and without jitter, so that a run can be replayed).
 
 mod cache;
+mod events;
 #[cfg(test)]
 mod faults_test;
 #[cfg(test)]
@@ -14,14 +15,14 @@ use std::fmt::Debug;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::{StreamExt, TryStreamExt};
-use kube::api::{ListParams, WatchEvent, WatchParams};
+use kube::api::{ListParams, WatchParams};
 use kube::{Api, Error, Resource};
 use serde::de::DeserializeOwned;
 use tokio::sync::SetOnce;
 use tokio::time::{Instant, sleep, timeout};
 
 pub use cache::{Cache, Delta, object_key};
+use events::{Event, Events};
 
 use crate::backoff::{Backoff, RetryLimits};
 use crate::patch::is_expired;
@@ -234,52 +235,36 @@ where
             send_initial_events: false,
         };
         let begun = Instant::now();
-        let stream = match timeout(WATCH_START_TIMEOUT, self.api.watch(&parameters, version)).await {
-            Ok(Ok(stream)) => stream.into_stream(),
+        let watch = Events::watch(&self.api, &parameters, version);
+        let mut events = match timeout(WATCH_START_TIMEOUT, watch).await {
+            Ok(Ok(events)) => events,
             Ok(Err(error)) => return ended_by(&error),
             Err(_) => return Ended::Failed("the watch did not begin in time".to_owned()),
         };
-        let mut stream = std::pin::pin!(stream);
         let mut has_events = false;
         loop {
-            let event = match timeout(WATCH_SILENCE, stream.next()).await {
-                Ok(Some(Ok(event))) => event,
-                Ok(Some(Err(error))) => return ended_by(&error),
-                Ok(None) if has_events || begun.elapsed() >= WATCH_MINIMUM => return Ended::Closed,
-                Ok(None) => return Ended::Failed("closed at once".to_owned()),
+            let event = match timeout(WATCH_SILENCE, events.next()).await {
+                Ok(Ok(Some(event))) => event,
+                Ok(Err(error)) => return ended_by(&error),
+                Ok(Ok(None)) if has_events || begun.elapsed() >= WATCH_MINIMUM => return Ended::Closed,
+                Ok(Ok(None)) => return Ended::Failed("closed at once".to_owned()),
                 Err(_) => return Ended::Failed("silent for too long".to_owned()),
             };
-            if let WatchEvent::Error(status) = event {
-                return ended_by(&Error::Api(status));
-            }
             has_events = true;
             self.backoff.reset();
             self.handle(event, version);
         }
     }
 
-    fn handle(&mut self, event: WatchEvent<K>, version: &mut String) {
-        let advance = |version: &mut String, object: &K| {
-            if let Some(newer) = &object.meta().resource_version {
-                version.clone_from(newer);
-            }
+    fn handle(&mut self, event: Event<K>, version: &mut String) {
+        let (newer, deltas) = match event {
+            Event::Put(object) => (object.meta().resource_version.clone(), self.cache.put(self.reduced(object))),
+            Event::Deleted(metadata) => (metadata.resource_version.clone(), self.cache.delete(&object_key(&metadata))),
+            Event::Bookmark(newer) => (newer, Vec::new()),
         };
-        let deltas = match event {
-            WatchEvent::Added(object) | WatchEvent::Modified(object) => {
-                advance(version, &object);
-                self.cache.put(self.reduced(object))
-            }
-            WatchEvent::Deleted(object) => {
-                advance(version, &object);
-                self.cache.delete(&object_key(object.meta()))
-            }
-            WatchEvent::Bookmark(bookmark) => {
-                *version = bookmark.metadata.resource_version;
-                Vec::new()
-            }
-            // Ends the watch, so it is dealt with before.
-            WatchEvent::Error(_) => Vec::new(),
-        };
+        if let Some(newer) = newer {
+            *version = newer;
+        }
         self.tell(&deltas);
     }
 }

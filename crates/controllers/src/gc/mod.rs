@@ -165,9 +165,13 @@ impl Collector {
             }
         }
         let metas: Vec<&ObjectMeta> = dependents.iter().map(|(_, meta)| meta).collect();
-        for Step { dependent, action } in collect(&object, &owners, &metas) {
-            let kind = dependent.and_then(|index| dependents.get(index)).map_or(kind, |(kind, _)| *kind);
-            self.act(kind, action).await?;
+        let steps = collect(&object, &owners, &metas);
+        // Those about dependents together: a large Job has thousands, and each write waits for a sync.
+        for together in steps.chunk_by(|one, next| one.dependent.is_some() && next.dependent.is_some()) {
+            let act = |Step { dependent, action }: &Step| {
+                self.act(dependent.and_then(|index| dependents.get(index)).map_or(kind, |(kind, _)| *kind), action.clone())
+            };
+            writes::each(together.iter().map(act).collect()).await?;
         }
         Ok(Again::No)
     }

@@ -5,11 +5,10 @@
 
 use super::{memory::Memory, observe, refused};
 use crate::{
-    limits::REQUESTS_PER_STAGE,
     metrics::Metrics,
-    writes::{self, Done, FIELD_MANAGER, namespace_terminating, said},
+    writes::{self, Done, FIELD_MANAGER, each, namespace_terminating, said},
 };
-use futures::{StreamExt, future::join_all, stream};
+use futures::future::join_all;
 use k8s_openapi::api::{batch::v1::Job, core::v1::Pod};
 use kube::{Api, Client, api::PropagationPolicy};
 use piecework_client::{
@@ -72,6 +71,10 @@ impl Applier {
     }
 
     pub async fn apply(&self, job: &Job, plan: Plan) -> Result<(), ApplyError> {
+        // As most are: each of a Job's own writes wakes it once more.
+        if plan.stages.is_empty() && plan.events.is_empty() && plan.problems.is_empty() {
+            return Ok(());
+        }
         let namespace = job.metadata.namespace.as_deref().unwrap_or_default();
         let mut run = Run {
             applier: self,
@@ -160,7 +163,7 @@ impl Run<'_> {
             writes::remove_finalizer(&self.pods, pod, TRACKING_FINALIZER, unchanged).await.map_err(request("remove a finalizer"))?;
         let overtaken = || {
             let Some(shown) = self.shown(pod) else { return true };
-            let written = stored.as_ref().and_then(ownership::revision);
+            let written = stored.as_ref().and_then(|stored| stored.resource_version.as_ref()?.parse().ok());
             // A Pod that goes with its last finalizer makes no new version: the answer has that which the cache still shows, finalizer and
             // all. To take this for the news would count the Pod twice.
             let tracked = ownership::has_finalizer(&shown.metadata, TRACKING_FINALIZER);
@@ -216,8 +219,8 @@ impl Run<'_> {
             }
             answer = metadata_only::replace_status(&self.jobs, FIELD_MANAGER, &sent).await;
         }
-        let metadata = answer.map_err(request("write the status"))?;
-        let written = Job { metadata, spec: self.job.spec.take(), status: sent.status };
+        sent.metadata.resource_version = answer.map_err(request("write the status"))?.resource_version;
+        let written = Job { spec: self.job.spec.take(), ..sent };
         observe::status_written(&self.applier.metrics, &self.job, &written, write.terminal);
         self.job = written;
         self.learn(Fact::StatusWritten {
@@ -281,13 +284,4 @@ impl Run<'_> {
 fn wants_success_policy(error: &kube::Error) -> bool {
     let kube::Error::Api(status) = error else { return false };
     status.code == 422 && status.message.contains("SuccessCriteriaMet=True for Job without SuccessPolicy")
-}
-
-/// Runs all, a bounded number at a time; the first error is told when all have ended.
-async fn each<R, E, F>(requests: Vec<F>) -> Result<(), E>
-where
-    F: Future<Output = Result<R, E>>,
-{
-    let outcomes: Vec<Result<R, E>> = stream::iter(requests).buffered(REQUESTS_PER_STAGE).collect().await;
-    outcomes.into_iter().try_for_each(|outcome| outcome.map(drop))
 }

@@ -5,6 +5,7 @@
 //! creations that a quota refused are.
 
 mod accounts;
+mod adoption;
 mod applier;
 #[cfg(test)]
 pub(crate) mod applier_tests;
@@ -15,10 +16,11 @@ mod refused;
 
 use crate::{
     Options, Scope, Tasks,
-    informers::{BY_JOB, BY_NAMESPACE, Informers, UNCONTROLLED},
+    informers::{BY_JOB, Informers},
     metrics::Metrics,
     work::{Again, RETRY, work},
 };
+use adoption::{BY_SCOPE, UNCONTROLLED_TRACKED};
 use applier::{Applier, ApplyError};
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::{batch::v1::Job, core::v1::Pod};
@@ -61,6 +63,7 @@ pub(crate) fn start(informers: &mut Informers, client: &Client, clock: &Arc<dyn 
     let (jobs, pods) = (informers.jobs.cache.clone(), informers.pods.cache.clone());
     let metrics = options.metrics.clone();
     let refused = Refused::new(&queue);
+    adoption::add_indexes(informers);
     watch_jobs(informers, &queue, &orphan_queue, &memory, &refused, &metrics);
     watch_pods(informers, &queue, &orphan_queue, &memory, clock, &metrics);
     accounts::watch(informers, &queue);
@@ -119,8 +122,7 @@ impl Controller {
             self.memory.forget(ownership::uid(&job.metadata));
             return Ok(Again::No);
         }
-        let namespace = job.metadata.namespace.as_deref().unwrap_or_default();
-        let pods = self.pods.by_indexes([(BY_JOB, ownership::uid(&job.metadata)), (UNCONTROLLED, namespace)]);
+        let pods = self.pods.by_indexes([(BY_JOB, ownership::uid(&job.metadata)), (BY_SCOPE, &adoption::scope(&job))]);
         let (now, began) = (self.clock.now(), Instant::now());
         let held_back = self.refused.begin(&key);
         known.no_room_until = held_back.map(|rest| now.saturating_add(rest).unwrap_or(Timestamp::MAX));
@@ -190,7 +192,7 @@ fn watch_jobs(
         }
         if gone || conditions::finished(job) {
             // Also those that have lost their controller reference: a Pod that was on its way out then was not adopted again.
-            let uncontrolled = pods.by_index(UNCONTROLLED, job.metadata.namespace.as_deref().unwrap_or_default());
+            let uncontrolled = pods.by_index(UNCONTROLLED_TRACKED, job.metadata.namespace.as_deref().unwrap_or_default());
             for pod in pods.by_index(BY_JOB, uid).into_iter().chain(uncontrolled) {
                 if ownership::has_finalizer(&pod.metadata, TRACKING_FINALIZER) {
                     orphan_queue.add(object_key(&pod.metadata));
@@ -230,9 +232,8 @@ fn watch_pods(
             }
         }
         let Some(pod) = new else { return };
-        let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
-        if ownership::controller(&pod.metadata).is_none() {
-            for job in jobs.by_index(BY_NAMESPACE, namespace) {
+        for scope in adoption::scopes(pod) {
+            for job in jobs.by_index(BY_SCOPE, &scope) {
                 let selector = job.spec.as_ref().and_then(|spec| spec.selector.as_ref());
                 if label_selector::matches(selector, pod.metadata.labels.as_ref()) {
                     queue.add(object_key(&job.metadata));

@@ -25,59 +25,46 @@ pub fn status_patch(pod: &Pod, new: &PodStatus) -> Option<Value> {
     if pod.status.as_ref() == Some(new) {
         return None;
     }
-    let old = object(pod.status.as_ref().unwrap_or(&PodStatus::default()));
-    let new = object(new);
+    let mut old = object(pod.status.as_ref().unwrap_or(&PodStatus::default()));
     let mut changed = Map::new();
-    for (key, value) in &new {
-        let known = old.get(key);
-        if known == Some(value) {
+    for (key, mut value) in object(new) {
+        let known = old.remove(&key);
+        if known.as_ref() == Some(&value) {
             continue;
         }
-        let value = match key.as_str() {
-            "conditions" => {
-                let conditions = changed_conditions(known, value);
+        let order = (key == "conditions").then(|| order(known.as_ref(), &value)).flatten();
+        match (key.as_str(), &mut value) {
+            ("conditions", Value::Array(conditions)) => {
+                keep_changed(conditions, known.as_ref());
                 if conditions.is_empty() {
                     continue;
                 }
-                changed.extend(order(known, value).map(|order| ("$setElementOrder/conditions".to_owned(), order)));
-                Value::Array(conditions)
+                changed.extend(order.map(|order| ("$setElementOrder/conditions".to_owned(), order)));
             }
-            list if REPLACED_LISTS.contains(&list) && known.is_some() => {
-                let mut items = value.as_array().cloned().unwrap_or_default();
-                items.push(json!({"$patch": "replace"}));
-                Value::Array(items)
-            }
-            _ => value.clone(),
-        };
-        changed.insert(key.clone(), value);
+            (list, Value::Array(items)) if REPLACED_LISTS.contains(&list) && known.is_some() => items.push(json!({"$patch": "replace"})),
+            _ => {}
+        }
+        changed.insert(key, value);
     }
-    for key in old.keys().filter(|key| !new.contains_key(*key)) {
-        changed.insert(key.clone(), Value::Null);
-    }
-    if changed.is_empty() {
-        return None;
-    }
-    Some(json!({"metadata": {"uid": pod.metadata.uid}, "status": changed}))
+    changed.extend(old.into_iter().map(|(gone, _)| (gone, Value::Null)));
+    (!changed.is_empty()).then(|| Value::from_iter([("metadata", json!({"uid": pod.metadata.uid})), ("status", changed.into())]))
 }
 
 /// Only the entries that differ; explicit nulls where a reason or message went away, or it would stay.
-fn changed_conditions(known: Option<&Value>, wanted: &Value) -> Vec<Value> {
+fn keep_changed(conditions: &mut Vec<Value>, known: Option<&Value>) {
     let known = known.and_then(Value::as_array).map(Vec::as_slice).unwrap_or_default();
-    let wanted = wanted.as_array().map(Vec::as_slice).unwrap_or_default();
-    let changed = wanted.iter().filter_map(|condition| {
+    conditions.retain_mut(|condition| {
         let old = known.iter().find(|old| old["type"] == condition["type"]);
         if old == Some(condition) {
-            return None;
+            return false;
         }
-        let mut condition = condition.clone();
         if let (Some(fields), Some(old)) = (condition.as_object_mut(), old.and_then(Value::as_object)) {
             for key in old.keys() {
                 fields.entry(key.clone()).or_insert(Value::Null);
             }
         }
-        Some(condition)
+        true
     });
-    changed.collect()
 }
 
 /// The order that the conditions should have, where merging alone would give them another one: new ones go to the end.

@@ -14,7 +14,7 @@ pub fn unsupported_field(pod: &Pod) -> Option<String> {
     if let Some(index) = spec.volumes.iter().flatten().position(unknown) {
         return Some(format!("spec.volumes[{index}]"));
     }
-    let spec = serde_json::to_value(spec).unwrap_or_default();
+    let spec = piecework_json::to_value(spec).unwrap_or_default();
     supported::refusals_of_pod(&spec).into_iter().next().map(|refusal| refusal.path)
 }
 

@@ -86,16 +86,19 @@ pub fn create(machine: Machine<'_>, spec: &SandboxSpec) -> Result<SandboxRecord,
         return Ok(record.clone());
     }
     let containers = machine.directories.containers(&spec.id)?;
+    let tried_before = directory.exists();
     live::make_directory(machine.directories, &containers)?;
     // Half a set-up of an earlier attempt.
     cni::delete(machine.directories, &spec.id, &pins.network())?;
     machine.network.spares.give_up(&spec.id);
-    if let Some(number) = pins.network_number() {
-        // Whoever is left in there must not answer for the address that the new one gets.
-        machine.network.cut_off(number)?;
+    if tried_before {
+        if let Some(number) = pins.network_number() {
+            // Whoever is left in there must not answer for the address that the new one gets.
+            machine.network.cut_off(number)?;
+        }
+        pins.release()?;
+        shared_memory::release(&directory)?;
     }
-    pins.release()?;
-    shared_memory::release(&directory)?;
     let cgroup = machine.directories.cgroup_sandbox(&spec.id);
     cgroup_tree::create_parent(machine.layout, &cgroup)?;
     cgroup_tree::limit(machine.layout, &cgroup, &spec.resources, false)?;
@@ -141,6 +144,9 @@ fn make(
     let inside = |is_there: bool| {
         if let Some(address) = address.filter(|_| !is_there) {
             machine.network.attach(link, address, &mut host_netlink)?;
+        }
+        if spec.own_network && !is_there {
+            sysctls::set_usual();
         }
         sysctls::set(spec)
     };

@@ -11,20 +11,20 @@ use crate::{Error, SandboxSpec, error::Context as _};
 /// The highest group that may use ping.
 const LAST_PINGING_GROUP: u32 = i32::MAX as u32;
 
-/// Sets all of them.
-pub fn set(spec: &SandboxSpec) -> Result<(), Error> {
-    if spec.own_network {
-        // What containerd gives every Pod with a network of its own: there programs need no rights for low ports and for ping.
-        let pinging = format!("0 {}", rootless::last_group().min(LAST_PINGING_GROUP));
-        for (path, value) in
-            [("/proc/sys/net/ipv4/ip_unprivileged_port_start", "0"), ("/proc/sys/net/ipv4/ping_group_range", pinging.as_str())]
-        {
-            // Nobody asked for it, and some machines do not let us.
-            if let Err(error) = fs::write(path, value) {
-                tracing::debug!(path, value, %error, "a kernel parameter stays as it is");
-            }
+/// For a new network namespace, as containerd has it: there programs need no rights for low ports and for ping.
+pub fn set_usual() {
+    let pinging = format!("0 {}", rootless::last_group().min(LAST_PINGING_GROUP));
+    for (path, value) in [("/proc/sys/net/ipv4/ip_unprivileged_port_start", "0"), ("/proc/sys/net/ipv4/ping_group_range", pinging.as_str())]
+    {
+        // Nobody asked for it, and some machines do not let us.
+        if let Err(error) = fs::write(path, value) {
+            tracing::debug!(path, value, %error, "a kernel parameter stays as it is");
         }
     }
+}
+
+/// Sets those that the Pod asks for.
+pub fn set(spec: &SandboxSpec) -> Result<(), Error> {
     for (name, value) in &spec.sysctls {
         let path = file(name, spec).map_err(Error::Failed)?;
         fs::write(&path, value).context(|| format!("set {name} to {value:?}"))?;

@@ -39,6 +39,7 @@ struct Machine {
     addresses: u32,
     /// Container ids in the order in which they were really started.
     starts: Vec<String>,
+    forgetful: bool,
     signals: Vec<(String, i32)>,
     refusals: BTreeMap<String, u32>,
 }
@@ -62,6 +63,12 @@ impl ScriptedRuntime {
     /// `epoch`: the wall-clock time that the start of this runtime stands for. Without a script every container exits 0 at once.
     pub fn new(epoch: Timestamp) -> Self {
         ScriptedRuntime { machine: Arc::default(), started: Instant::now(), epoch }
+    }
+
+    /// Without the list of `starts`, which grows with every container: for measurements of memory.
+    pub fn forgetful(self) -> Self {
+        self.machine().forgetful = true;
+        self
     }
 
     fn machine(&self) -> MutexGuard<'_, Machine> {
@@ -245,7 +252,9 @@ impl Runtime for ScriptedRuntime {
         let container = Container { spec: spec.clone(), behaviour, state: watch::Sender::new(state), signals: watch::Sender::new(0) };
         let status = container.status();
         sandbox.containers.insert(spec.id.clone(), container);
-        machine.starts.push(spec.id.clone());
+        if !machine.forgetful {
+            machine.starts.push(spec.id.clone());
+        }
         drop(guard);
         if let Some((after, outcome)) = timer {
             self.schedule(spec.id.clone(), after, outcome);

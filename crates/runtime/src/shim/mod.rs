@@ -48,8 +48,9 @@ pub fn dispatch(arguments: &[OsString]) -> Option<u8> {
     if arguments.next()? != COMMAND {
         return None;
     }
-    // An idle server does without large pages (`allocator` of the binary), which everything that it starts would inherit.
-    let _ = nix::sys::prctl::set_thp_disable(false);
+    // The spawner has it from its beginning, because it executes itself once more. With large pages every shim would clear and hold 2 MiB
+    // for its first few bytes. Containers may have them (`program`).
+    let _ = nix::sys::prctl::set_thp_disable(true);
     let kind = arguments.next();
     let directory = arguments.next();
     match (kind.and_then(|kind| kind.to_str()), directory, arguments.next()) {

@@ -95,6 +95,8 @@ impl Program {
             CString::new(program.as_os_str().as_bytes()).map_err(|_| "exec: the program's name contains a NUL byte".to_owned())?;
         reset_signals();
         init::stay_with_shim(report)?;
+        // Shims do without large pages, which the program would inherit.
+        let _ = nix::sys::prctl::set_thp_disable(false);
         for filter in self.filters.iter() {
             seccomp::install(filter).map_err(|error| format!("apply the seccomp filter: {error}"))?;
         }

@@ -5,7 +5,7 @@
 //! Never: shows or acknowledges a strict write before its sync; lets a relaxed write see a revision that a crash could give out again.
 
 use std::sync::Arc;
-use std::sync::mpsc::{Receiver, RecvTimeoutError};
+use std::sync::mpsc::{Receiver, RecvTimeoutError, TryRecvError};
 use std::time::Duration;
 
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
@@ -15,6 +15,7 @@ use super::database::{Database, Group};
 use super::group_sizes::GroupSizes;
 use super::options::{
     CHECKPOINT_BYTES, EmbeddedOptions, GROUP_BYTES, GROUP_TRANSACTIONS, RELAXED_SYNC_DELAY, RELAXED_UNSYNCED, RESERVED_REVISIONS,
+    VACUUM_BYTES,
 };
 use super::outage::Outage;
 use super::staging::{Staged, Staging};
@@ -73,6 +74,8 @@ pub(super) struct Committer {
     unsynced: Vec<Recorded>,
     unsynced_since: Option<Duration>,
     needless_rows: Vec<i64>,
+    /// Rows were deleted since the file was last found short enough.
+    may_vacuum: bool,
     log_growth: usize,
     /// The log is not restarted before.
     log_restart_at: Duration,
@@ -100,6 +103,7 @@ impl Committer {
             unsynced: Vec::new(),
             unsynced_since: None,
             needless_rows: Vec::new(),
+            may_vacuum: true,
             log_growth: 0,
             log_restart_at: Duration::ZERO,
         }
@@ -150,7 +154,14 @@ impl Committer {
     }
 
     /// None: the time for unsynced relaxed writes has come.
-    fn next_request(&self, queue: &Receiver<Request>) -> Result<Option<Request>, ()> {
+    fn next_request(&mut self, queue: &Receiver<Request>) -> Result<Option<Request>, ()> {
+        while self.may_vacuum && self.unsynced.is_empty() {
+            match queue.try_recv() {
+                Ok(request) => return Ok(Some(request)),
+                Err(TryRecvError::Empty) => self.vacuum(),
+                Err(TryRecvError::Disconnected) => return Err(()),
+            }
+        }
         let Some(since) = self.unsynced_since else {
             return queue.recv().map(Some).map_err(|_| ());
         };
@@ -289,7 +300,8 @@ impl Committer {
         self.unsynced.clear();
         self.unsynced_since = None;
         if delete {
-            self.needless_rows.clear();
+            self.needless_rows = Vec::new();
+            self.may_vacuum = true;
         }
         self.reserved = reserved.unwrap_or(self.reserved);
         Ok(())
@@ -328,6 +340,16 @@ impl Committer {
             tracing::error!(%error, "the last sync failed");
         }
         outcome
+    }
+
+    /// One step. After a fault the next deletion of rows leads to another try.
+    fn vacuum(&mut self) {
+        self.may_vacuum =
+            self.database.vacuum().inspect_err(|error| tracing::warn!(%error, "the store's file stays long")).unwrap_or(false);
+        if self.may_vacuum {
+            self.log_growth += VACUUM_BYTES as usize;
+            self.tend_log();
+        }
     }
 
     fn tend_log(&mut self) {

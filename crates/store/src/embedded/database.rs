@@ -14,7 +14,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use rusqlite::{Connection, OptionalExtension, Row, params};
 
-use super::options::WAL_LIMIT_BYTES;
+use super::options::{UNUSED_BYTES, VACUUM_BYTES, WAL_LIMIT_BYTES};
 use crate::error::Error;
 use crate::history::change_bytes;
 use crate::memory::Memory;
@@ -93,8 +93,10 @@ pub(super) fn connect(file: &Path, synced: bool) -> Result<Connection, Error> {
     let settings = || -> rusqlite::Result<Connection> {
         let connection = Connection::open(file)?;
         connection.busy_timeout(BUSY_TIMEOUT)?;
-        // Takes effect when the file is made.
-        connection.pragma_update(None, "page_size", PAGE_BYTES as i64)?;
+        if number(&connection, "page_count")? == 0 {
+            connection.pragma_update(None, "page_size", PAGE_BYTES as i64)?;
+            connection.pragma_update(None, "auto_vacuum", "INCREMENTAL")?;
+        }
         connection.pragma_update(None, "journal_mode", "WAL")?;
         connection.pragma_update(None, "synchronous", if synced { "FULL" } else { "OFF" })?;
         // Checkpoints run in a thread of their own.
@@ -119,8 +121,7 @@ impl Database {
 
     fn prepare_schema(&mut self, file: &Path, first: Revision) -> Result<(), Error> {
         let failed = |cause: rusqlite::Error| Error::backend(&format!("prepare {}", file.display()), cause);
-        let number =
-            |name: &str| -> Result<i64, Error> { self.connection.pragma_query_value(None, name, |row| row.get(0)).map_err(failed) };
+        let number = |name| number(&self.connection, name).map_err(failed);
         let (version, application) = (number("user_version")?, number("application_id")?);
         if version > SCHEMA_VERSION {
             return Err(Error::Backend(format!(
@@ -267,6 +268,21 @@ impl Database {
         write().map_err(|cause| Error::backend("write", cause))
     }
 
+    /// Makes the file shorter by `VACUUM_BYTES` if too much of it is unused; the disk has them back after the next checkpoint. Out: whether
+    /// it did. A file that was made without `auto_vacuum` keeps its length.
+    pub(super) fn vacuum(&self) -> Result<bool, Error> {
+        let vacuum = || -> rusqlite::Result<bool> {
+            let number = |name| number(&self.connection, name).map(i64::cast_unsigned);
+            let (page_bytes, pages) = (number("page_size")?, number("page_count")?);
+            if number("freelist_count")? <= (UNUSED_BYTES / page_bytes).max(pages / 4) {
+                return Ok(false);
+            }
+            self.connection.pragma(None, "incremental_vacuum", (VACUUM_BYTES / page_bytes).cast_signed(), |_| Ok(()))?;
+            Ok(number("page_count")? < pages)
+        };
+        vacuum().map_err(|cause| Error::backend("vacuum", cause))
+    }
+
     /// Copies the whole write-ahead log and lets the next write start it over. Commits wait meanwhile; reads do not come here.
     /// False: somebody reads what is in the log, as a backup does for long.
     pub(super) fn restart_log(&self) -> Result<bool, Error> {
@@ -280,6 +296,11 @@ impl Database {
     }
 }
 
+/// What a pragma says.
+fn number(connection: &Connection, pragma: &str) -> rusqlite::Result<i64> {
+    connection.pragma_query_value(None, pragma, |row| row.get(0))
+}
+
 fn set_counter(connection: &Connection, name: &str, value: Revision) -> rusqlite::Result<()> {
     connection
         .prepare_cached("INSERT INTO counters (name, value) VALUES (?1, ?2) ON CONFLICT (name) DO UPDATE SET value = excluded.value")?
@@ -291,6 +312,23 @@ fn set_counter(connection: &Connection, name: &str, value: Revision) -> rusqlite
 #[allow(clippy::unwrap_used)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn unused_room_goes_back_to_the_disk() {
+        let directory = tempfile::tempdir().unwrap();
+        let file = directory.path().join("store.db");
+        let (mut database, _) = Database::open(&file, 0, Duration::ZERO, false).unwrap();
+        for row in 1..=32 {
+            database.connection.execute("INSERT INTO changes VALUES (?1, ?1, ?1, ?1, zeroblob(1 << 20))", [row]).unwrap();
+        }
+        assert!(!database.vacuum().unwrap(), "all of it is used");
+        database.write(&Group { needless_rows: &Vec::from_iter(1..32), ..Group::default() }).unwrap();
+        while database.vacuum().unwrap() {}
+        assert!(database.restart_log().unwrap());
+        assert!(file.metadata().unwrap().len() < UNUSED_BYTES + (2 << 20));
+        let present = database.load(Duration::ZERO).unwrap().present;
+        assert_eq!((present.len(), &*present[0].entry.key, present[0].entry.value.len()), (1, "32", 1 << 20));
+    }
 
     #[test]
     fn a_log_that_is_read_is_restarted_later() {

@@ -40,6 +40,11 @@ pub const WAL_LIMIT_BYTES: usize = 64 << 20;
 /// Bytes of the disk that the write-ahead log has before it needs them: so much can still be written when something else has filled it.
 pub const WAL_ROOM_BYTES: u64 = 16 << 20;
 
+/// Bytes of the file that may be unused, or a quarter of it if that is more: new changes go there. Beyond, it is made shorter.
+pub const UNUSED_BYTES: u64 = 8 << 20;
+/// Bytes by which the file is made shorter at a time, while no write waits.
+pub const VACUUM_BYTES: u64 = 1 << 20;
+
 /// Time since some fixed moment; must never go back.
 pub type MonotonicClock = Arc<dyn Fn() -> Duration + Send + Sync>;
 

@@ -307,6 +307,32 @@ async fn a_failing_disk_shows_nothing_and_loses_nothing() {
     assert_eq!(store.get("a").await.unwrap().0.unwrap().value, "3");
 }
 
+/// What a loss of power leaves of the write that was under way: it breaks off, or one of its sectors never reached the disk.
+#[tokio::test]
+async fn a_torn_last_write_is_none() {
+    const SECTOR: usize = 512;
+    let log_name = format!("{DATABASE_FILE}-wal");
+    let directory = in_memory();
+    let read = |name: &str| std::fs::read(directory.path().join(name)).unwrap();
+    let store = open(directory.path());
+    let acknowledged = set(&store, "acknowledged", "1").await;
+    let whole = read(&log_name).len();
+    let large = "x".repeat(20_000);
+    store.commit(write(vec![put("left", Expect::Absent, &large), put("right", Expect::Absent, &large)])).await.unwrap();
+    let (file, log) = (read(DATABASE_FILE), read(&log_name));
+    for at in (whole..log.len() - SECTOR).step_by(9 * SECTOR).chain([log.len() - SECTOR]) {
+        let mut garbled = log.clone();
+        garbled[at..at + SECTOR].fill(0xa5);
+        for torn in [&log[..at], &garbled] {
+            let after = in_memory();
+            std::fs::write(after.path().join(DATABASE_FILE), &file).unwrap();
+            std::fs::write(after.path().join(&log_name), torn).unwrap();
+            assert_eq!(set(&open(after.path()), "next", "2").await, acknowledged + 1, "torn at {at}");
+            assert_eq!(keys(&open(after.path()), "", None).await.unwrap(), ["acknowledged", "next"], "torn at {at}");
+        }
+    }
+}
+
 /// Under the paused clock a timer must not fire while a commit is under way, however long its sync takes.
 #[tokio::test(start_paused = true)]
 async fn commits_in_the_caller_leave_a_paused_clock_alone() {

@@ -5,7 +5,7 @@
 
 use super::{Level, Violation, bad, containers, named, setters, violation};
 use crate::supported::SAFE_SYSCTLS;
-use serde_json::Value;
+use piecework_json::Value;
 
 /// Capabilities that a container runtime gives anyway.
 const CAPABILITIES: &[&str] = &[

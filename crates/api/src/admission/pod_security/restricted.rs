@@ -7,7 +7,7 @@ use super::{
     baseline::{added, must_not_include},
     containers, named, setters, violation,
 };
-use serde_json::Value;
+use piecework_json::Value;
 
 const VOLUMES: &[&str] =
     &["configMap", "csi", "downwardAPI", "emptyDir", "ephemeral", "image", "persistentVolumeClaim", "projected", "secret"];

@@ -1,0 +1,32 @@
+//! Jobs on simulated nodes (`cargo bench --bench jobs`): large ones, many, what they leave behind, and a server under too much load.
+//!
+//! In: the release binary built by `cargo bench`; each measurement is one `piecework bench`. Out: a report (`support`). Never: a verdict;
+//! two measurements in one process, whose peak of memory would be that of the larger.
+#![allow(clippy::unwrap_used, clippy::disallowed_methods)]
+
+#[path = "../tests/fixture/mod.rs"]
+mod fixture;
+mod support;
+
+use support::Row;
+
+/// Measured in every round.
+const SHORT: [&[&str]; 2] = [&["job", "--completions=10000"], &["jobs", "--jobs=10000"]];
+/// Measured once: each takes minutes.
+const LONG: [&[&str]; 4] =
+    [&["job", "--completions=100000"], &["job", "--completions=1000000"], &["footprint", "--jobs=100000", "--nodes=1"], &["overload"]];
+
+fn main() {
+    let rounds = (0..support::setting("BENCH_ROUNDS", 5)).flat_map(|_| SHORT);
+    let mut rows: Vec<Row> = Vec::new();
+    for arguments in rounds.chain(LONG) {
+        println!("piecework bench {}, at load {}", arguments.join(" "), support::load());
+        for measured in support::piecework_bench(arguments) {
+            match rows.iter_mut().find(|row| row.name == measured.name) {
+                Some(row) => row.values.extend(measured.values),
+                None => rows.push(measured),
+            }
+        }
+    }
+    support::report("jobs", "Jobs on simulated nodes: durable, over the real API", &rows);
+}

@@ -1,0 +1,153 @@
+//! The events of a watch, from its bytes.
+//!
+//! In: a watch's request. Out: one event for each line of its answer. Never: decodes more of an object than an informer reads.
+//!
+//! kube's `WatchEvent` decodes whole objects also of deletions, and holds a second decoder for every kind, for events that name their type
+//! last: that one was a large part of the program and of the time to build it.
+
+use std::io::ErrorKind;
+use std::pin::Pin;
+
+use futures::{AsyncBufRead, AsyncBufReadExt};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use kube::api::WatchParams;
+use kube::core::{Request, Status};
+use kube::{Api, Error, Resource};
+use serde::Deserialize;
+use serde::de::{DeserializeOwned, Error as _};
+use serde_json::value::RawValue;
+
+/// Bytes of room that a watch keeps for its next line.
+const KEPT_LINE_BYTES: usize = 16 << 10;
+
+#[derive(Debug, PartialEq)]
+pub(super) enum Event<K> {
+    /// Added or modified.
+    Put(K),
+    Deleted(Box<ObjectMeta>),
+    /// The resource version that the watch has come to.
+    Bookmark(Option<String>),
+}
+
+/// A watch that has begun.
+pub(super) struct Events {
+    answer: Pin<Box<dyn AsyncBufRead + Send>>,
+    line: String,
+}
+
+impl Events {
+    pub(super) async fn watch<K: Resource + Clone>(api: &Api<K>, parameters: &WatchParams, version: &str) -> Result<Self, Error> {
+        let watch = if K::metadata_api() { Request::watch_metadata } else { Request::watch };
+        let request = watch(&Request::new(api.resource_url()), parameters, version).map_err(Error::BuildRequest)?;
+        let client = api.clone().into_client();
+        Ok(Events { answer: Box::pin(client.request_stream(request).await?), line: String::new() })
+    }
+
+    /// None: the watch has ended, perhaps in the middle of a line. An event `ERROR` is `Error::Api`.
+    pub(super) async fn next<K: DeserializeOwned>(&mut self) -> Result<Option<Event<K>>, Error> {
+        while self.read_line().await? {
+            match decode(self.line.trim_end()) {
+                // An empty line, or a last one that was cut off.
+                Err(Error::SerdeError(_)) if self.line.trim().is_empty() || !self.line.ends_with('\n') => {}
+                event => return event.map(Some),
+            }
+        }
+        Ok(None)
+    }
+
+    async fn read_line(&mut self) -> Result<bool, Error> {
+        self.line.clear();
+        self.line.shrink_to(KEPT_LINE_BYTES);
+        match self.answer.read_line(&mut self.line).await {
+            Ok(bytes) => Ok(bytes > 0),
+            // Proxies end a watch so.
+            Err(error) if is_cut_off(&error) => Ok(false),
+            Err(error) => Err(Error::ReadEvents(error)),
+        }
+    }
+}
+
+fn is_cut_off(error: &(dyn std::error::Error + 'static)) -> bool {
+    std::iter::successors(Some(error), |error| error.source())
+        .any(|cause| cause.downcast_ref::<std::io::Error>().is_some_and(|cause| cause.kind() == ErrorKind::UnexpectedEof))
+}
+
+fn decode<K: DeserializeOwned>(line: &str) -> Result<Event<K>, Error> {
+    // As servers write nearly all events: the object's end is known without reading it twice.
+    let usual = [r#"{"type":"MODIFIED","object":"#, r#"{"type":"ADDED","object":"#].iter().find_map(|head| line.strip_prefix(head));
+    if let Some(Ok(object)) = usual.and_then(|rest| rest.strip_suffix('}')).map(serde_json::from_str) {
+        return Ok(Event::Put(object));
+    }
+    match parts(line)? {
+        ("ADDED" | "MODIFIED", object) => serde_json::from_str(object).map(Event::Put).map_err(Error::SerdeError),
+        ("DELETED", object) => Ok(Event::Deleted(Box::new(metadata(object)?))),
+        ("BOOKMARK", object) => Ok(Event::Bookmark(metadata(object)?.resource_version)),
+        ("ERROR", status) => Err(serde_json::from_str(status).map_or_else(Error::SerdeError, Error::Api)),
+        (other, _) => Err(Error::SerdeError(serde_json::Error::custom(format!("an event of the unknown type {other:?}")))),
+    }
+}
+
+/// The type, and the text of the object.
+fn parts(line: &str) -> Result<(&str, &str), Error> {
+    #[derive(Deserialize)]
+    struct Parts<'a> {
+        r#type: &'a str,
+        #[serde(borrow)]
+        object: &'a RawValue,
+    }
+    match serde_json::from_str::<Parts<'_>>(line) {
+        Ok(parts) => Ok((parts.r#type, parts.object.get())),
+        Err(error) => Err(match serde_json::from_str::<Box<Status>>(line) {
+            Ok(status) if status.code != 0 => Error::Api(status),
+            _ => Error::SerdeError(error),
+        }),
+    }
+}
+
+fn metadata(object: &str) -> Result<ObjectMeta, Error> {
+    #[derive(Deserialize)]
+    struct Object {
+        metadata: ObjectMeta,
+    }
+    serde_json::from_str(object).map(|object: Object| object.metadata).map_err(Error::SerdeError)
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    fn events(text: &str) -> Events {
+        Events { answer: Box::pin(futures::io::Cursor::new(text.to_owned())), line: String::new() }
+    }
+
+    #[tokio::test]
+    async fn events_are_read_however_they_are_written() {
+        let put = || Some(Event::Put(json!({"a": {}})));
+        let named = Box::new(ObjectMeta { name: Some("p".into()), ..ObjectMeta::default() });
+        let rows = [
+            (r#"{"type":"ADDED","object":{"a":{}}}"#, put()),
+            ("\n{ \"object\": {\"a\": {}}, \"type\": \"MODIFIED\" }\r\n", put()),
+            (r#"{"type":"ADDED","object":{"a":{}},"more":{}}"#, put()),
+            (r#"{"type":"DELETED","object":{"metadata":{"name":"p"},"spec":7}}"#, Some(Event::Deleted(named))),
+            (r#"{"type":"BOOKMARK","object":{"metadata":{"resourceVersion":"9"}}}"#, Some(Event::Bookmark(Some("9".into())))),
+            (r#"{"type":"ADDED","object":{"a":{}}"#, None),
+            ("", None),
+        ];
+        for (text, event) in rows {
+            assert_eq!(events(text).next::<Value>().await.unwrap(), event, "{text}");
+        }
+    }
+
+    #[tokio::test]
+    async fn what_is_no_change_is_an_error() {
+        for text in [r#"{"type":"ERROR","object":{"code":410}}"#, r#"{"kind":"Status","code":410}"#] {
+            assert!(matches!(events(text).next::<Value>().await, Err(Error::Api(status)) if status.code == 410), "{text}");
+        }
+        for text in ["{\"type\":\"NEW\",\"object\":{}}\n", "{\"type\":\"ADDED\",\"object\":{\n", "{}\n"] {
+            assert!(matches!(events(text).next::<Value>().await, Err(Error::SerdeError(_))), "{text}");
+        }
+    }
+}

@@ -1,0 +1,74 @@
+//! Indexes by which Jobs and Pods without a controller find each other. Such Pods may be thousands: client libraries leave them behind
+//! whenever they delete a Job.
+//!
+//! In: Jobs and Pods. Out: values of indexes. Never: different values for a Job and a Pod that its selector matches.
+
+use std::collections::BTreeMap;
+
+use k8s_openapi::api::{batch::v1::Job, core::v1::Pod};
+use piecework_api::strategy::CONTROLLER_UID_LABELS;
+use piecework_reconcile::ownership::{self, TRACKING_FINALIZER};
+
+use crate::informers::Informers;
+
+/// Index of Jobs by `scope`, and of Pods by `scopes`.
+pub const BY_SCOPE: &str = "adoption scope";
+/// Index of Pods that have the tracking finalizer but no controller, by namespace.
+pub const UNCONTROLLED_TRACKED: &str = "uncontrolled and tracked";
+
+pub fn add_indexes(informers: &mut Informers) {
+    informers.jobs.informer.add_index(BY_SCOPE, |job: &Job| vec![scope(job)]);
+    informers.pods.informer.add_index(BY_SCOPE, scopes);
+    informers.pods.informer.add_index(UNCONTROLLED_TRACKED, |pod: &Pod| {
+        let tracked = ownership::controller(&pod.metadata).is_none() && ownership::has_finalizer(&pod.metadata, TRACKING_FINALIZER);
+        pod.metadata.namespace.iter().filter(|_| tracked).cloned().collect()
+    });
+}
+
+/// Where a Job looks for Pods to adopt: among those with the label of its generated selector, or else in its whole namespace.
+pub fn scope(job: &Job) -> String {
+    let namespace = job.metadata.namespace.as_deref().unwrap_or_default();
+    let wanted = job.spec.as_ref().and_then(|spec| spec.selector.as_ref()?.match_labels.as_ref());
+    narrow(namespace, wanted).unwrap_or_else(|| namespace.to_owned())
+}
+
+/// Where a Pod is found; nowhere if it has a controller.
+pub fn scopes(pod: &Pod) -> Vec<String> {
+    if ownership::controller(&pod.metadata).is_some() {
+        return Vec::new();
+    }
+    let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
+    narrow(namespace, pod.metadata.labels.as_ref()).into_iter().chain([namespace.to_owned()]).collect()
+}
+
+fn narrow(namespace: &str, labels: Option<&BTreeMap<String, String>>) -> Option<String> {
+    let [_, selected] = CONTROLLER_UID_LABELS;
+    Some(format!("{namespace}/{}", labels?.get(selected)?))
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use serde_json::{from_value, json};
+
+    use super::*;
+
+    #[test]
+    fn a_job_meets_the_pods_that_it_may_adopt() {
+        let of = |uid: &str| json!({CONTROLLER_UID_LABELS[1]: uid, "app": "a"});
+        // (what the Job selects, the Pod's namespace and labels, do they meet?)
+        let rows = [
+            (of("1"), "n", of("1"), true),
+            (json!({"app": "a"}), "n", of("1"), true),
+            (json!(null), "n", json!(null), true),
+            (of("1"), "n", of("2"), false),
+            (of("1"), "n", json!({"app": "a"}), false),
+            (of("1"), "other", of("1"), false),
+        ];
+        for (selected, namespace, labels, meet) in rows {
+            let job = json!({"metadata": {"namespace": "n"}, "spec": {"selector": {"matchLabels": selected}, "template": {}}});
+            let pod = json!({"metadata": {"namespace": namespace, "labels": labels}});
+            assert_eq!(scopes(&from_value(pod).unwrap()).contains(&scope(&from_value(job).unwrap())), meet, "{selected} {labels}");
+        }
+    }
+}

@@ -1,0 +1,30 @@
+//! Values written as JSON in the source.
+//!
+//! In: JSON with Rust expressions in it. Out: a value. Never: takes away what it is given.
+
+/// `json!({"name": name, "ports": [80, port], (computed.name()): null})`. Expressions are `ToValue`; a name of several tokens stands in
+/// parentheses.
+#[macro_export]
+macro_rules! json {
+    // Each rule with `@` takes one element or field off the rest. A single token may be JSON that is no expression, so it is tried first.
+    (@list [$($done:expr,)*]) => { $crate::Value::Array(vec![$($done),*]) };
+    (@list [$($done:expr,)*] $next:tt $(, $($rest:tt)*)?) => { $crate::json!(@list [$($done,)* $crate::json!($next),] $($($rest)*)?) };
+    (@list [$($done:expr,)*] $next:expr $(, $($rest:tt)*)?) => { $crate::json!(@list [$($done,)* $crate::json!($next),] $($($rest)*)?) };
+    (@name ($name:expr)) => { ::std::convert::AsRef::<str>::as_ref(&$name) };
+    (@name $name:tt) => { $crate::json!(@name ($name)) };
+    (@fields $map:ident) => {};
+    (@fields $map:ident $name:tt : $value:tt $(, $($rest:tt)*)?) => {
+        $map.insert($crate::json!(@name $name), $crate::json!($value));
+        $crate::json!(@fields $map $($($rest)*)?);
+    };
+    (@fields $map:ident $name:tt : $value:expr $(, $($rest:tt)*)?) => { $crate::json!(@fields $map $name: $value $(, $($rest)*)?) };
+    (null) => { $crate::Value::Null };
+    ([$($elements:tt)*]) => { $crate::json!(@list [] $($elements)*) };
+    ({}) => { $crate::Value::Object($crate::Map::new()) };
+    ({$($fields:tt)+}) => {{
+        let mut map = $crate::Map::new();
+        $crate::json!(@fields map $($fields)+);
+        $crate::Value::Object(map)
+    }};
+    ($other:expr) => { $crate::ToValue::to_value(&$other) };
+}

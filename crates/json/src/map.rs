@@ -1,0 +1,248 @@
+//! The fields of a JSON object, in the order of their names.
+//!
+//! In: names and values. Out: the same. Never: a copy of shared fields for what changes nothing about them; time that grows with the square
+//! of their number.
+
+use std::{collections::BTreeMap, fmt, ops::Index, sync::Arc};
+
+use either::Either::{self, Left, Right};
+
+use crate::{Text, Value};
+
+/// Fields of a JSON object that are kept in a list. More are a tree, where a new one does not move the others.
+const FEW: usize = 32;
+
+/// Copies share their fields until one of them is changed.
+#[derive(Clone, Default)]
+pub struct Map(Option<Arc<Fields>>);
+
+#[derive(Clone)]
+enum Fields {
+    /// Sorted, but searched from its beginning: most names differ by their lengths, which costs less to see than their order.
+    Few(Vec<(Text, Value)>),
+    Many(BTreeMap<Text, Value>),
+}
+
+impl Map {
+    pub const fn new() -> Self {
+        Map(None)
+    }
+
+    #[inline]
+    fn fields(&self) -> &Fields {
+        static NONE: Fields = Fields::Few(Vec::new());
+        self.0.as_deref().unwrap_or(&NONE)
+    }
+
+    /// From here on they are this map's alone.
+    fn fields_mut(&mut self) -> &mut Fields {
+        Arc::make_mut(self.0.get_or_insert_with(|| Arc::new(Fields::Few(Vec::new()))))
+    }
+
+    /// Whether one is an unchanged copy of the other. Maps that are not may still be equal.
+    pub fn is_shared_with(&self, other: &Map) -> bool {
+        std::ptr::eq(self.fields(), other.fields())
+    }
+
+    pub fn len(&self) -> usize {
+        self.iter().len()
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.len() == 0
+    }
+
+    pub fn get(&self, name: &str) -> Option<&Value> {
+        match self.fields() {
+            Fields::Few(list) => position(list, name).map(|at| &list[at].1),
+            Fields::Many(tree) => tree.get(name),
+        }
+    }
+
+    pub fn contains_key(&self, name: &str) -> bool {
+        self.get(name).is_some()
+    }
+
+    pub fn get_mut(&mut self, name: &str) -> Option<&mut Value> {
+        self.get(name)?;
+        match self.fields_mut() {
+            Fields::Few(list) => position(list, name).map(|at| &mut list[at].1),
+            Fields::Many(tree) => tree.get_mut(name),
+        }
+    }
+
+    /// The field, which is made if it is missing.
+    pub fn get_or_insert_with(&mut self, name: impl Into<Text>, value: impl FnOnce() -> Value) -> &mut Value {
+        let (field, is_new) = self.field(name.into());
+        if is_new {
+            *field = value();
+        }
+        field
+    }
+
+    /// Out: the value that it had.
+    pub fn insert(&mut self, name: impl Into<Text>, value: Value) -> Option<Value> {
+        let (field, is_new) = self.field(name.into());
+        Some(std::mem::replace(field, value)).filter(|_| !is_new)
+    }
+
+    /// Out: its value, and whether it is new, and null.
+    fn field(&mut self, name: Text) -> (&mut Value, bool) {
+        let fields = self.fields_mut();
+        if let Fields::Few(list) = fields
+            && list.len() >= FEW
+        {
+            *fields = Fields::Many(std::mem::take(list).into_iter().collect());
+        }
+        match fields {
+            Fields::Few(list) => {
+                let known = position(list, &name);
+                let at = known.unwrap_or_else(|| {
+                    // From the end: fields mostly come in their order.
+                    let at = list.iter().rposition(|(earlier, _)| *earlier < name).map_or(0, |before| before + 1);
+                    list.insert(at, (name, Value::Null));
+                    at
+                });
+                (&mut list[at].1, known.is_none())
+            }
+            Fields::Many(tree) => {
+                let is_new = !tree.contains_key(&name);
+                (tree.entry(name).or_default(), is_new)
+            }
+        }
+    }
+
+    pub fn remove(&mut self, name: &str) -> Option<Value> {
+        self.get(name)?;
+        match self.fields_mut() {
+            Fields::Few(list) => position(list, name).map(|at| list.remove(at).1),
+            Fields::Many(tree) => tree.remove(name),
+        }
+    }
+
+    /// `keep` sees the fields in their order.
+    pub fn retain(&mut self, mut keep: impl FnMut(&Text, &mut Value) -> bool) {
+        match self.0.as_mut().map(Arc::make_mut) {
+            Some(Fields::Few(list)) => list.retain_mut(|(name, value)| keep(name, value)),
+            Some(Fields::Many(tree)) => tree.retain(keep),
+            None => {}
+        }
+    }
+
+    #[inline]
+    pub fn iter(&self) -> Iter<'_> {
+        Iter(match self.fields() {
+            Fields::Few(list) => Left(list.iter()),
+            Fields::Many(tree) => Right(tree.iter()),
+        })
+    }
+
+    pub fn iter_mut(&mut self) -> impl Iterator<Item = (&Text, &mut Value)> {
+        match self.fields_mut() {
+            Fields::Few(list) => Left(list.iter_mut().map(|(name, value)| (&*name, value))),
+            Fields::Many(tree) => Right(tree.iter_mut()),
+        }
+    }
+
+    pub fn keys(&self) -> impl ExactSizeIterator<Item = &Text> + Clone {
+        self.iter().map(|(name, _)| name)
+    }
+
+    pub fn values(&self) -> impl ExactSizeIterator<Item = &Value> {
+        self.iter().map(|(_, value)| value)
+    }
+
+    pub fn values_mut(&mut self) -> impl Iterator<Item = &mut Value> {
+        self.iter_mut().map(|(_, value)| value)
+    }
+}
+
+#[inline]
+fn position(list: &[(Text, Value)], name: &str) -> Option<usize> {
+    list.iter().position(|(known, _)| known.len() == name.len() && known.as_str() == name)
+}
+
+/// Names with their values.
+#[derive(Clone)]
+pub struct Iter<'a>(Either<std::slice::Iter<'a, (Text, Value)>, std::collections::btree_map::Iter<'a, Text, Value>>);
+
+impl<'a> Iterator for Iter<'a> {
+    type Item = (&'a Text, &'a Value);
+
+    #[inline]
+    fn next(&mut self) -> Option<Self::Item> {
+        match &mut self.0 {
+            Left(list) => list.next().map(|(name, value)| (name, value)),
+            Right(tree) => tree.next(),
+        }
+    }
+
+    #[inline]
+    fn size_hint(&self) -> (usize, Option<usize>) {
+        self.0.as_ref().either(Iterator::size_hint, Iterator::size_hint)
+    }
+}
+
+impl ExactSizeIterator for Iter<'_> {}
+
+impl<'a> IntoIterator for &'a Map {
+    type Item = (&'a Text, &'a Value);
+    type IntoIter = Iter<'a>;
+
+    #[inline]
+    fn into_iter(self) -> Iter<'a> {
+        self.iter()
+    }
+}
+
+impl IntoIterator for Map {
+    type Item = (Text, Value);
+    type IntoIter = Either<std::vec::IntoIter<(Text, Value)>, std::collections::btree_map::IntoIter<Text, Value>>;
+
+    fn into_iter(self) -> Self::IntoIter {
+        match self.0.map_or(Fields::Few(Vec::new()), Arc::unwrap_or_clone) {
+            Fields::Few(list) => Left(list.into_iter()),
+            Fields::Many(tree) => Right(tree.into_iter()),
+        }
+    }
+}
+
+/// Of equal names the last one counts.
+impl<N: Into<Text>> Extend<(N, Value)> for Map {
+    fn extend<I: IntoIterator<Item = (N, Value)>>(&mut self, fields: I) {
+        for (name, value) in fields {
+            self.insert(name, value);
+        }
+    }
+}
+
+impl<N: Into<Text>> FromIterator<(N, Value)> for Map {
+    fn from_iter<I: IntoIterator<Item = (N, Value)>>(fields: I) -> Self {
+        let mut map = Map::new();
+        map.extend(fields);
+        map
+    }
+}
+
+/// Null for a field that is missing.
+impl Index<&str> for Map {
+    type Output = Value;
+
+    fn index(&self, name: &str) -> &Value {
+        self.get(name).unwrap_or(&Value::Null)
+    }
+}
+
+impl PartialEq for Map {
+    fn eq(&self, other: &Map) -> bool {
+        self.is_shared_with(other) || (self.len() == other.len() && self.iter().eq(other))
+    }
+}
+
+impl Eq for Map {}
+
+impl fmt::Debug for Map {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.debug_map().entries(self).finish()
+    }
+}

@@ -1,0 +1,91 @@
+//! Values do what those of `serde_json` do, and no copy shows what is done to another.
+#![allow(clippy::unwrap_used)]
+
+use proptest::prelude::*;
+use serde_json::Value as Model;
+
+use crate::{Map, Value, from_value, json, to_value};
+
+/// Few enough to meet again, more than a list holds; with and without an allocation.
+fn name() -> impl Strategy<Value = String> {
+    (0..70_usize).prop_map(|number| format!("{}{number}", "é".repeat(number % 16)))
+}
+
+fn model() -> impl Strategy<Value = Model> {
+    let scalar = prop_oneof![
+        Just(Model::Null),
+        any::<bool>().prop_map(Model::from),
+        any::<i64>().prop_map(Model::from),
+        any::<u64>().prop_map(Model::from),
+        any::<i16>().prop_map(|quarters| Model::from(f64::from(quarters) / 4.0)),
+        any::<String>().prop_map(Model::from),
+    ];
+    scalar.prop_recursive(3, 100, 20, |inner| {
+        prop_oneof![
+            prop::collection::vec(inner.clone(), 0..4).prop_map(Model::from),
+            prop::collection::vec((name(), inner), 0..50).prop_map(Model::from_iter),
+        ]
+    })
+}
+
+proptest! {
+    #[test]
+    fn every_way_in_and_out_agrees(model in model()) {
+        let value = Value::from(model.clone());
+        prop_assert_eq!(value.to_string(), model.to_string());
+        prop_assert_eq!(format!("{value:#}"), format!("{model:#}"));
+        prop_assert_eq!(&to_value(&model).unwrap(), &value);
+        prop_assert_eq!(from_value::<Model>(&value).unwrap(), model);
+    }
+
+    #[test]
+    fn changes_agree_and_leave_copies_alone(changes in prop::collection::vec((0..8, name(), 0..3_i32), 0..150)) {
+        let (mut map, mut model) = (Map::new(), serde_json::Map::new());
+        let mut copies = Vec::new();
+        for (change, name, number) in changes {
+            let (before, model_before) = (map.clone(), model.clone());
+            match change {
+                0 => prop_assert_eq!(map.remove(&name), model.remove(&name).map(Value::from)),
+                1 => {
+                    map.retain(|known, _| *known != name);
+                    model.remove(&name);
+                }
+                2 => prop_assert_eq!(map.get_mut(&name).map(Value::take), model.get_mut(&name).map(|value| value.take().into())),
+                3 => {
+                    map.values_mut().take(2).for_each(|value| value["all"] = number.into());
+                    model.values_mut().take(2).for_each(|value| value["all"] = number.into());
+                }
+                4 | 5 => {
+                    map.get_or_insert_with(&name, || json!({"new": true}))["a"]["b"] = number.into();
+                    model.entry(&name).or_insert(serde_json::json!({"new": true}))["a"]["b"] = number.into();
+                }
+                _ => prop_assert_eq!(map.insert(&name, json!({})), model.insert(name, serde_json::json!({})).map(Value::from)),
+            }
+            prop_assert_eq!((map.len(), map == before), (model.len(), model == model_before));
+            copies.push((before, model_before));
+        }
+        for (copy, model) in copies.into_iter().rev().step_by(5) {
+            prop_assert_eq!(Value::Object(copy).to_string(), Model::Object(model).to_string());
+        }
+    }
+}
+
+#[test]
+fn a_copy_shares_what_was_not_changed() {
+    let old = json!({"spec": {"a": 1}, "status": {"b": 2}});
+    let mut new = old.clone();
+    new["status"]["b"] = 3.into();
+    assert_eq!((new["spec"].get_mut("missing").cloned(), new["spec"].as_object_mut().unwrap().remove("missing")), (None, None));
+    let shared = |name: &str| old[name].as_object().unwrap().is_shared_with(new[name].as_object().unwrap());
+    assert_eq!((shared("spec"), shared("status")), (true, false));
+}
+
+#[test]
+fn literals_and_pointers() {
+    let (name, none) = ("a/~", None::<i32>);
+    let value = json!({name: [null, -1, 1 + 1, {"b": none}, [],], (name.repeat(2)): name.len() > 1, "c": {},});
+    assert_eq!(value.to_string(), r#"{"a/~":[null,-1,2,{"b":null},[]],"a/~a/~":true,"c":{}}"#);
+    for pointer in ["", "/a~1~0/1", "/a~1~0/3/b", "/a~1~0/9", "/c/", "c", "/missing/0"] {
+        assert_eq!(value.pointer(pointer).map(Model::from).as_ref(), Model::from(&value).pointer(pointer), "{pointer}");
+    }
+}

@@ -1,0 +1,59 @@
+//! What a server holds when it has nothing to do: before any work, and after many finished Jobs were deleted.
+//!
+//! In: a fleet that has just started. Out: resident memory. Never: a figure while a Job or a Pod is left.
+
+use std::time::Duration;
+
+use k8s_openapi::api::{batch::v1::Job, core::v1::Pod};
+use kube::{
+    Api,
+    api::{DeleteParams, ListParams},
+};
+use tokio::time::{Instant, sleep};
+
+use super::{
+    JobsOptions,
+    fleet::Fleet,
+    jobs,
+    report::{Figure, resident_mebibytes},
+};
+
+/// After so long without work a server counts as idle.
+const REST: Duration = Duration::from_secs(60);
+/// Jobs that one request deletes.
+const DELETED_AT_ONCE: u32 = 2000;
+
+pub async fn run(fleet: &Fleet, options: &JobsOptions) -> anyhow::Result<Vec<Figure>> {
+    sleep(REST).await;
+    let before = resident_mebibytes("VmRSS");
+    let mut figures = jobs::many(fleet, options).await?;
+    let begun = Instant::now();
+    delete_all(fleet.client().await?).await?;
+    let deleted = begun.elapsed();
+    sleep(REST).await;
+    let after = resident_mebibytes("VmRSS");
+    let what = format!("{} finished Jobs deleted", options.jobs);
+    figures.extend([
+        Figure::new(format!("{what}: until their Pods are gone"), deleted.as_secs_f64(), "s"),
+        Figure::new(format!("{what}: idle before them, server and simulated nodes"), before, "MiB"),
+        Figure::new(format!("{what}: idle afterwards"), after, "MiB"),
+        Figure::new(format!("{what}: afterwards / before"), after / before, "x"),
+    ]);
+    Ok(figures)
+}
+
+async fn delete_all(client: kube::Client) -> anyhow::Result<()> {
+    let (jobs, pods) = (Api::<Job>::default_namespaced(client.clone()), Api::<Pod>::default_namespaced(client));
+    let (one, some) = (ListParams::default().limit(1), ListParams::default().limit(DELETED_AT_ONCE));
+    while !jobs.list_metadata(&one).await?.items.is_empty() {
+        // kube leaves the limit out of a deletion.
+        let mut request = kube::core::Request::new(jobs.resource_url()).list(&some)?;
+        *request.method_mut() = http::Method::DELETE;
+        *request.body_mut() = serde_json::to_vec(&DeleteParams::background())?;
+        jobs.clone().into_client().request_text(request).await?;
+    }
+    while !pods.list_metadata(&one).await?.items.is_empty() {
+        sleep(Duration::from_millis(100)).await;
+    }
+    Ok(())
+}
