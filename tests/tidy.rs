@@ -13,31 +13,32 @@ const MAX_LINES: usize = 600;
 const EMPTY_NAMES: &[&str] = &["utils", "util", "common", "helpers", "helper", "manager", "misc"];
 /// Which of our crates a crate may depend on. The direction of the house: nothing points upwards.
 const DIRECTION: &[(&str, &[&str])] = &[
-    ("api", &[]),
-    ("reconcile", &["api"]),
+    ("json", &[]),
+    ("api", &["json"]),
+    ("reconcile", &["api", "json"]),
     ("scheduler", &["api"]),
     ("store", &["causes"]),
-    ("apiserver", &["api", "causes", "private-file", "store", "streaming"]),
+    ("apiserver", &["api", "causes", "json", "private-file", "store", "streaming"]),
     ("client", &[]),
-    ("controllers", &["api", "client", "reconcile", "removal", "scheduler"]),
+    ("controllers", &["api", "client", "json", "reconcile", "removal", "scheduler"]),
     ("images", &["causes", "removal"]),
     ("causes", &[]),
     ("private-file", &[]),
     ("removal", &[]),
     ("runtime", &["removal", "streaming"]),
     ("streaming", &[]),
-    ("node", &["api", "client", "images", "removal", "runtime", "streaming"]),
+    ("node", &["api", "client", "images", "json", "removal", "runtime", "streaming"]),
     ("join", &["api", "causes", "client", "private-file"]),
-    ("cli", &["api", "causes", "client", "images"]),
+    ("cli", &["api", "causes", "client", "images", "json"]),
     // For tests only: it puts the whole house into one thread.
     ("sim", &["api", "apiserver", "client", "controllers", "images", "node", "reconcile", "runtime", "store"]),
     // For tests only: hostile input for whatever decodes.
-    ("fuzzing", &["api", "apiserver", "images", "store"]),
+    ("fuzzing", &["api", "apiserver", "images", "json", "store"]),
     // For tests only: a real server that is killed.
     ("crash", &["runtime"]),
 ];
 /// Crates whose dependencies may not be able to do I/O.
-const PURE: &[&str] = &["api", "causes", "reconcile", "scheduler"];
+const PURE: &[&str] = &["api", "causes", "json", "reconcile", "scheduler"];
 const EFFECTS: &[&str] = &["tokio", "hyper", "axum", "kube", "nix", "rusqlite", "rand", "uuid", "tracing", "reqwest", "tempfile", "libc"];
 
 /// Decisions that live in a crate that does more.

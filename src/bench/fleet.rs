@@ -101,6 +101,12 @@ impl Fleet {
         cluster_of(&house.kubeconfig).await
     }
 
+    /// The size of the embedded store's file, if there is one.
+    pub fn store_mebibytes(&self) -> Option<f64> {
+        let file = self.houses.first()?.kubeconfig.with_file_name("store").join(piecework_store::DATABASE_FILE);
+        Some(file.metadata().ok()?.len() as f64 / f64::from(1 << 20))
+    }
+
     pub async fn stop(self) -> anyhow::Result<()> {
         let _ = self.stop.send(true);
         for agent in self.agents {

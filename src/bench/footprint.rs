@@ -1,6 +1,6 @@
 //! What a server holds when it has nothing to do: before any work, and after many finished Jobs were deleted.
 //!
-//! In: a fleet that has just started. Out: resident memory. Never: a figure while a Job or a Pod is left.
+//! In: a fleet that has just started. Out: resident memory, the store's size. Never: a figure while a Job or a Pod is left.
 
 use std::time::Duration;
 
@@ -9,6 +9,7 @@ use kube::{
     Api,
     api::{DeleteParams, ListParams},
 };
+use piecework_store::HISTORY_AGE;
 use tokio::time::{Instant, sleep};
 
 use super::{
@@ -30,15 +31,14 @@ pub async fn run(fleet: &Fleet, options: &JobsOptions) -> anyhow::Result<Vec<Fig
     let begun = Instant::now();
     delete_all(fleet.client().await?).await?;
     let deleted = begun.elapsed();
-    sleep(REST).await;
-    let after = resident_mebibytes("VmRSS");
     let what = format!("{} finished Jobs deleted", options.jobs);
-    figures.extend([
-        Figure::new(format!("{what}: until their Pods are gone"), deleted.as_secs_f64(), "s"),
-        Figure::new(format!("{what}: idle before them, server and simulated nodes"), before, "MiB"),
-        Figure::new(format!("{what}: idle afterwards"), after, "MiB"),
-        Figure::new(format!("{what}: afterwards / before"), after / before, "x"),
-    ]);
+    figures.push(Figure::new(format!("{what}: until their Pods are gone"), deleted.as_secs_f64(), "s"));
+    figures.push(Figure::new(format!("{what}: memory before them, server and simulated nodes"), before, "MiB"));
+    for (pause, when) in [(REST, "a minute later"), (HISTORY_AGE, "when their history is forgotten")] {
+        sleep(pause).await;
+        figures.push(Figure::new(format!("{what}: memory {when}"), resident_mebibytes("VmRSS"), "MiB"));
+        figures.extend(fleet.store_mebibytes().map(|size| Figure::new(format!("{what}: the store's file {when}"), size, "MiB")));
+    }
     Ok(figures)
 }
 

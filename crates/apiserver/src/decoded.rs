@@ -17,7 +17,7 @@ use piecework_store::{Change, Entry, Revision};
 
 use crate::{deletion, failure::Outcome, keys, state::State};
 
-/// Most stored bytes whose decoded objects are kept; decoded they take about ten times as much. Room for the Pods of a large Job between
+/// Most stored bytes whose decoded objects are kept; decoded they take several times as much. Room for the Pods of a large Job between
 /// two of their writes.
 pub const DECODED_BYTES: usize = 8 << 20;
 /// A decoded object that nobody has asked for between two of these moments is dropped.
@@ -25,8 +25,8 @@ pub const DECODED_INTERVAL: Duration = Duration::from_secs(5);
 /// Larger stored objects are decoded each time, in bytes.
 pub const DECODED_OBJECT_BYTES: usize = 256 << 10;
 
-/// Versions with a successor that are kept for watchers which are not that far yet.
-pub const DECODED_REPLACED: usize = 256;
+/// Versions that were replaced or deleted and are kept for watchers which are not that far yet.
+pub const DECODED_REPLACED: usize = 512;
 
 /// A development build compares what it remembers with what is stored at every so many revisions.
 const CHECKED_REVISIONS: Revision = 8;
@@ -161,7 +161,10 @@ impl DecodedObjects {
         }
         let decoded = finished(object, change.revision, previous.value.len() + previous.key.len(), None);
         if shared {
-            self.keep(id, &decoded);
+            self.keep(id.clone(), &decoded);
+            // Or thousands that are collected would drive out those that run.
+            let dropped = [(previous.mod_revision, previous.key.clone(), kind.group), id].map(|gone| self.lock().replace(gone));
+            drop(dropped);
         }
         Ok(decoded)
     }
@@ -193,7 +196,11 @@ impl DecodedObjects {
 
     /// Drops what nobody has asked for since the call before the last one.
     pub(crate) fn age(&self) {
-        let dropped = self.lock().turn();
+        let mut kept = self.lock();
+        let dropped = kept.turn();
+        let Kept { older, replaced, .. } = &mut *kept;
+        replaced.retain(|id| older.contains_key(id));
+        drop(kept);
         drop(dropped);
     }
 

@@ -16,15 +16,16 @@ use crate::path::escape;
 const METADATA: &str = "application/json;as=PartialObjectMetadata;g=meta.k8s.io;v=v1,application/json";
 
 #[derive(Debug, Deserialize)]
-struct Stored {
-    metadata: Written,
+pub(crate) struct Stored {
+    pub(crate) metadata: Written,
 }
 
-/// What a writer does not know of an object until the server has answered.
+/// Which version of which object a write has led to.
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Written {
     pub name: Option<String>,
+    pub namespace: Option<String>,
     pub resource_version: Option<String>,
 }
 

@@ -16,6 +16,9 @@ pub use crate::backoff::RetryLimits;
 /// Delays are cut to this (a year), so that a due time always exists.
 const DELAY_LIMIT: Duration = Duration::from_secs(365 * 24 * 3600);
 
+/// Keys that an empty workqueue keeps room for.
+const KEPT_PLACES: usize = 256;
+
 /// When a delayed key is due, and its place among those due at the same time.
 type Due = (Instant, u64);
 
@@ -175,6 +178,7 @@ impl<K: Ord + Clone> Workqueue<K> {
                     }
                     return key;
                 }
+                state.ready.shrink_to(KEPT_PLACES);
                 state.delayed.first_key_value().map(|(due, _)| due.0)
             };
             match next_due {

@@ -26,6 +26,8 @@ pub const QUOTA_RECOUNT: Duration = Duration::from_secs(300);
 pub const BINDING_WORKERS: usize = 64;
 /// Pods removed at the same time by the Pod garbage collector.
 pub const POD_GC_REQUESTS: usize = 64;
+/// New Pods after which the Pod garbage collector looks before its time: a large Job ends more in 20 s than are to be kept.
+pub const POD_GC_NEW_PODS: usize = 4000;
 /// Requests in flight for one stage of one plan.
 pub const REQUESTS_PER_STAGE: usize = 64;
 /// First delay after a failed sync; doubles (spec/jobs.md 4.1).

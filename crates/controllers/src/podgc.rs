@@ -1,4 +1,4 @@
-//! The Pod garbage collector's shell (spec/jobs.md 9.8): looks every 20 s.
+//! The Pod garbage collector's shell (spec/jobs.md 9.8): looks every 20 s, and sooner after many new Pods.
 //!
 //! In: the Pod and Node caches, the clock. Out: Pods failed and force-deleted. Never: takes a node for gone without asking the API server.
 
@@ -13,7 +13,7 @@ use k8s_openapi::api::core::v1::{Node, Pod};
 use kube::{Api, Client, api::PropagationPolicy};
 use piecework_client::{
     clock::Clock,
-    informer::{Cache, object_key},
+    informer::{Cache, Delta, object_key},
     patch::{Patch, is_not_found, patch_status},
 };
 use piecework_reconcile::podgc::{self, Cause, INTERVAL, NODE_GONE_MESSAGE, Removal, TERMINATED_THRESHOLD};
@@ -23,17 +23,31 @@ use std::{
     sync::Arc,
     time::Duration,
 };
+use tokio::sync::Notify;
 
 pub(crate) fn start(informers: &mut Informers, client: &Client, clock: &Arc<dyn Clock>, tasks: &mut Tasks) {
     let shell =
         Shell { client: client.clone(), clock: clock.clone(), pods: informers.pods.cache.clone(), nodes: informers.nodes.cache.clone() };
+    let many_new = Arc::new(Notify::new());
+    let (wake, mut new) = (many_new.clone(), 0);
+    informers.pods.informer.add_handler(move |delta: &Delta<Pod>| {
+        new += usize::from(matches!(delta, Delta::Added(_)));
+        if new == limits::POD_GC_NEW_PODS {
+            new = 0;
+            wake.notify_one();
+        }
+    });
     tasks.spawn(async move {
         shell.pods.synced().await;
         shell.nodes.synced().await;
         let mut missing = BTreeMap::new();
         let mut ticks = tokio::time::interval(Duration::try_from(INTERVAL).unwrap_or(Duration::from_secs(20)));
         loop {
-            ticks.tick().await;
+            tokio::select! {
+                biased;
+                _ = ticks.tick() => {}
+                () = many_new.notified() => {}
+            }
             missing = shell.look(missing).await;
         }
     });

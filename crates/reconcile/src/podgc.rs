@@ -74,8 +74,11 @@ pub fn collect(
         }
     }
     let mut ended: Vec<&Arc<Pod>> = all.iter().filter(|pod| pods::has_ended(pod) && !pods::deleting(pod)).collect();
-    ended.sort_by_cached_key(|pod| (!evicted(pod), pods::created(pod), pod.metadata.uid.clone()));
-    for pod in ended.iter().take(ended.len().saturating_sub(threshold)) {
+    let surplus = ended.len().saturating_sub(threshold);
+    if surplus > 0 {
+        ended.sort_by_cached_key(|pod| (!evicted(pod), pods::created(pod), pod.metadata.uid.as_deref()));
+    }
+    for pod in &ended[..surplus] {
         add(pod, Cause::Threshold);
     }
     removals.into_values().collect()

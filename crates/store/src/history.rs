@@ -76,6 +76,11 @@ impl History {
         self.spilled.push_back(place);
     }
 
+    /// How many are whole in memory.
+    pub(super) fn resident_changes(&self) -> usize {
+        self.resident.len()
+    }
+
     pub(super) fn clear(&mut self) {
         *self = History::default();
     }

@@ -24,7 +24,7 @@ mod watchers;
 
 pub use contract::{Batch, Store};
 pub use copy::{Copied, copy};
-pub use embedded::{CommitMode, EmbeddedOptions, EmbeddedStore};
+pub use embedded::{CommitMode, DATABASE_FILE, EmbeddedOptions, EmbeddedStore, HISTORY_AGE};
 pub use error::Error;
 pub use etcd::{EtcdOptions, EtcdStore};
 pub use model::{Change, Committed, Entry, Expect, Op, Page, Revision, Transaction};

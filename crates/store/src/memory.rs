@@ -9,14 +9,22 @@ use std::ops::Bound;
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use std::time::Duration;
 
+use bytes::Bytes;
 use tokio::sync::mpsc;
 
 use crate::contract::Batch;
 use crate::error::Error;
-use crate::history::{History, HistoryLimits};
+use crate::history::{History, HistoryLimits, change_bytes};
 use crate::model::{Change, Entry, Page, Revision};
 use crate::recorded::{Gap, Place, Recorded, Stored};
 use crate::watchers::Watchers;
+
+/// Changes that were made since the objects in memory last moved together, from which on they do so again.
+const REPACK_AFTER_CHANGES: u64 = 1000;
+/// Objects move together only while no more changes than these are recent (`RESIDENT_AGE`): the work is over.
+const REPACK_RECENT_CHANGES: usize = 100;
+/// More bytes of objects than these stay where they are: readers wait while they move.
+const REPACK_BYTES: usize = 32 << 20;
 
 /// States of keys at some revision, where they were others than now; None: no such key.
 pub(super) type Past = BTreeMap<Arc<str>, Option<Entry>>;
@@ -49,6 +57,8 @@ pub(super) struct Memory {
     /// Changes after `compacted`.
     history: History,
     watchers: Watchers,
+    /// The revision at which `repack` last found that its time had come.
+    repacked: Revision,
     closed: bool,
 }
 
@@ -61,6 +71,7 @@ impl Memory {
             gaps,
             history: History::default(),
             watchers: Watchers::default(),
+            repacked: revision,
             closed: false,
         }
     }
@@ -132,8 +143,27 @@ impl Memory {
         }
         if let Some(resident) = &limits.resident {
             self.history.spill(resident, now, synced);
+            self.repack();
         }
         rows
+    }
+
+    /// After much work, allocates what is left anew, all at once and so side by side. A few thousand Events that came one by one among the
+    /// Pods would keep nearly every page of that time from going back to the kernel.
+    fn repack(&mut self) {
+        if self.revision < self.repacked + REPACK_AFTER_CHANGES || self.history.resident_changes() > REPACK_RECENT_CHANGES {
+            return;
+        }
+        self.repacked = self.revision;
+        let mut sizes = self.current.values().map(|stored| change_bytes(stored.entry.key.len(), stored.entry.value.len()));
+        if sizes.try_fold(REPACK_BYTES, usize::checked_sub).is_none() {
+            return;
+        }
+        let anew = |Stored { entry, row }: &Stored| {
+            let entry = Entry { key: Arc::from(&*entry.key), value: Bytes::copy_from_slice(&entry.value), ..*entry };
+            (entry.key.clone(), Stored { entry, row: *row })
+        };
+        self.current = self.current.values().map(anew).collect();
     }
 
     /// Forgets history before `revision`; answers with the rows that nothing needs any more.

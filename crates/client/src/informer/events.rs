@@ -3,7 +3,7 @@
 //! In: a watch's request. Out: one event for each line of its answer. Never: decodes more of an object than an informer reads.
 //!
 //! kube's `WatchEvent` decodes whole objects also of deletions, and holds a second decoder for every kind, for events that name their type
-//! last: that one was a large part of the program and of the time to build it.
+//! last, which makes the program larger and its build longer.
 
 use std::io::ErrorKind;
 use std::pin::Pin;
@@ -16,6 +16,8 @@ use kube::{Api, Error, Resource};
 use serde::Deserialize;
 use serde::de::{DeserializeOwned, Error as _};
 use serde_json::value::RawValue;
+
+use crate::metadata_only::{Stored, Written};
 
 /// Bytes of room that a watch keeps for its next line.
 const KEPT_LINE_BYTES: usize = 16 << 10;
@@ -73,17 +75,21 @@ fn is_cut_off(error: &(dyn std::error::Error + 'static)) -> bool {
 }
 
 fn decode<K: DeserializeOwned>(line: &str) -> Result<Event<K>, Error> {
-    // As servers write nearly all events: the object's end is known without reading it twice.
-    let usual = [r#"{"type":"MODIFIED","object":"#, r#"{"type":"ADDED","object":"#].iter().find_map(|head| line.strip_prefix(head));
-    if let Some(Ok(object)) = usual.and_then(|rest| rest.strip_suffix('}')).map(serde_json::from_str) {
-        return Ok(Event::Put(object));
+    // As servers write events: the object's end is known without reading it twice.
+    let usual = || line.strip_prefix(r#"{"type":""#)?.strip_suffix('}')?.split_once(r#"","object":"#);
+    match usual().map(event) {
+        Some(Ok(event)) => Ok(event),
+        _ => event(parts(line)?),
     }
-    match parts(line)? {
-        ("ADDED" | "MODIFIED", object) => serde_json::from_str(object).map(Event::Put).map_err(Error::SerdeError),
-        ("DELETED", object) => Ok(Event::Deleted(Box::new(metadata(object)?))),
-        ("BOOKMARK", object) => Ok(Event::Bookmark(metadata(object)?.resource_version)),
-        ("ERROR", status) => Err(serde_json::from_str(status).map_or_else(Error::SerdeError, Error::Api)),
-        (other, _) => Err(Error::SerdeError(serde_json::Error::custom(format!("an event of the unknown type {other:?}")))),
+}
+
+fn event<K: DeserializeOwned>((r#type, object): (&str, &str)) -> Result<Event<K>, Error> {
+    match r#type {
+        "ADDED" | "MODIFIED" => serde_json::from_str(object).map(Event::Put).map_err(Error::SerdeError),
+        "DELETED" => Ok(Event::Deleted(Box::new(metadata(object)?))),
+        "BOOKMARK" => Ok(Event::Bookmark(metadata(object)?.resource_version)),
+        "ERROR" => Err(serde_json::from_str(object).map_or_else(Error::SerdeError, Error::Api)),
+        other => Err(Error::SerdeError(serde_json::Error::custom(format!("an event of the unknown type {other:?}")))),
     }
 }
 
@@ -104,12 +110,10 @@ fn parts(line: &str) -> Result<(&str, &str), Error> {
     }
 }
 
+/// Name, namespace and version.
 fn metadata(object: &str) -> Result<ObjectMeta, Error> {
-    #[derive(Deserialize)]
-    struct Object {
-        metadata: ObjectMeta,
-    }
-    serde_json::from_str(object).map(|object: Object| object.metadata).map_err(Error::SerdeError)
+    let Stored { metadata: Written { name, namespace, resource_version } } = serde_json::from_str(object).map_err(Error::SerdeError)?;
+    Ok(ObjectMeta { name, namespace, resource_version, ..ObjectMeta::default() })
 }
 
 #[cfg(test)]

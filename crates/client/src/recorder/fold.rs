@@ -2,17 +2,15 @@
 //!
 //! In: notes. Out: the Event that already tells the same, if it is remembered. Never: I/O, or more than a bounded number of entries.
 
-use std::collections::BTreeMap;
-
 use k8s_openapi::api::core::v1::ObjectReference;
 
-use super::EventNote;
+use super::{EventNote, recent::Recent};
 
 /// Events remembered for folding; the one repeated longest ago is forgotten first and then starts a new Event.
 pub const FOLDED_EVENTS: usize = 4096;
 
 /// Two notes with the same identity are one Event. A hash, because thousands are remembered.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Identity(u128);
 
 impl Identity {
@@ -71,53 +69,18 @@ impl Fnv {
 }
 
 /// An Event on the server.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy)]
 pub(super) struct Written {
-    pub name: String,
+    /// What its name was made of, beside its object.
+    pub microsecond: u64,
     pub count: i32,
 }
 
-#[derive(Debug)]
-pub(super) struct Folds {
-    limit: usize,
-    written: BTreeMap<Identity, (Written, u64)>,
-    /// Least recently used first.
-    by_use: BTreeMap<u64, Identity>,
-    next_use: u64,
-}
-
-impl Folds {
-    pub(super) fn new(limit: usize) -> Self {
-        Folds { limit, written: BTreeMap::new(), by_use: BTreeMap::new(), next_use: 0 }
-    }
-
-    pub(super) fn find(&self, identity: &Identity) -> Option<Written> {
-        self.written.get(identity).map(|(written, _)| written.clone())
-    }
-
-    pub(super) fn remember(&mut self, identity: Identity, written: Written) {
-        self.forget(&identity);
-        let used = self.next_use;
-        self.next_use += 1;
-        self.by_use.insert(used, identity);
-        self.written.insert(identity, (written, used));
-        if self.written.len() > self.limit
-            && let Some((_, oldest)) = self.by_use.pop_first()
-        {
-            self.written.remove(&oldest);
-        }
-    }
-
-    pub(super) fn forget(&mut self, identity: &Identity) {
-        if let Some((_, used)) = self.written.remove(identity) {
-            self.by_use.remove(&used);
-        }
-    }
-}
+/// With the time of their last repeat.
+pub(super) type Folds = Recent<Written, FOLDED_EVENTS>;
 
 #[cfg(test)]
 mod tests {
-    use super::super::EventType;
     use super::*;
 
     #[test]
@@ -128,33 +91,5 @@ mod tests {
             hash.add(text.as_bytes());
             assert_eq!(hash.0, expected, "{text}");
         }
-    }
-
-    fn identity(message: &str) -> Identity {
-        Identity::of(&EventNote {
-            object: ObjectReference::default(),
-            event_type: EventType::Normal,
-            reason: "R".into(),
-            message: message.into(),
-        })
-    }
-
-    fn written(name: &str, count: i32) -> Written {
-        Written { name: name.into(), count }
-    }
-
-    #[test]
-    fn the_least_recently_used_is_forgotten() {
-        let mut folds = Folds::new(2);
-        folds.remember(identity("a"), written("a", 1));
-        folds.remember(identity("b"), written("b", 1));
-        folds.remember(identity("a"), written("a", 2));
-        folds.remember(identity("c"), written("c", 1));
-        assert_eq!(folds.find(&identity("a")), Some(written("a", 2)));
-        assert_eq!(folds.find(&identity("b")), None);
-        assert_eq!(folds.find(&identity("c")), Some(written("c", 1)));
-        folds.forget(&identity("a"));
-        assert_eq!(folds.find(&identity("a")), None);
-        assert_eq!(folds.by_use.len(), folds.written.len());
     }
 }

@@ -5,6 +5,7 @@
 
 mod fold;
 mod pace;
+mod recent;
 mod similar;
 #[cfg(test)]
 mod tests;

@@ -6,11 +6,9 @@
 //! The numbers are those of upstream's nodes (`--event-qps`) and of its client library's spam filter: a Job of ten thousand Pods has no ten
 //! thousand Events of its own there either.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use jiff::{SignedDuration, Timestamp};
 
-use super::{EventNote, EventType, fold::Identity};
+use super::{EventNote, EventType, fold::Identity, recent::Recent};
 
 /// Events of one object at once; then one per `OBJECT_EVENT_SECONDS`.
 pub const OBJECT_EVENT_BURST: i32 = 25;
@@ -39,9 +37,7 @@ fn take(full_at: Option<Timestamp>, now: Timestamp, interval: SignedDuration, si
 
 #[derive(Debug, Default)]
 pub(super) struct Pace {
-    full_at: BTreeMap<Identity, Timestamp>,
-    /// The same, soonest full first.
-    by_time: BTreeSet<(Timestamp, Identity)>,
+    full_at: Recent<(), PACED_OBJECTS>,
     all_full_at: Option<Timestamp>,
 }
 
@@ -49,7 +45,7 @@ impl Pace {
     /// Whether this note is written; it counts then.
     pub(super) fn allows(&mut self, note: &EventNote, now: Timestamp) -> bool {
         let object = Identity::of_object(note);
-        let before = self.full_at.get(&object).copied();
+        let before = self.full_at.get(object).map(|(full_at, ())| full_at);
         let reserve = if REPEATED.contains(&note.reason.as_str()) { OBJECT_EVENT_RESERVE } else { 0 };
         let interval = SignedDuration::from_secs(OBJECT_EVENT_SECONDS);
         let own = take(before, now, interval, OBJECT_EVENT_BURST, OBJECT_EVENT_BURST - reserve);
@@ -59,16 +55,7 @@ impl Pace {
             let Some(all) = take(self.all_full_at, now, interval, EVENT_BURST, EVENT_BURST) else { return false };
             self.all_full_at = Some(all);
         }
-        if let Some(before) = before {
-            self.by_time.remove(&(before, object));
-        }
-        self.by_time.insert((own, object));
-        self.full_at.insert(object, own);
-        while self.full_at.len() > PACED_OBJECTS
-            && let Some((_, oldest)) = self.by_time.pop_first()
-        {
-            self.full_at.remove(&oldest);
-        }
+        self.full_at.insert(object, own, ());
         true
     }
 }
@@ -129,15 +116,5 @@ mod tests {
         assert!(said(0), "set back by three hours");
         assert!((1..OBJECT_EVENT_BURST).all(|_| said(0)) && !said(0), "and counted again from there");
         assert!(said(empty));
-    }
-
-    #[test]
-    fn what_is_remembered_is_bounded() {
-        let mut pace = Pace::default();
-        for number in 0..PACED_OBJECTS + 100 {
-            pace.allows(&note(&format!("o{number}"), EventType::Warning), at(number as i64));
-        }
-        assert_eq!((pace.full_at.len(), pace.by_time.len()), (PACED_OBJECTS, PACED_OBJECTS));
-        assert!(!pace.full_at.contains_key(&Identity::of_object(&note("o0", EventType::Warning))));
     }
 }

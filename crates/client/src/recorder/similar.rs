@@ -5,11 +5,9 @@
 //! The numbers are those of upstream's client library (its event aggregator), and so is the message: people know it from `kubectl describe
 //! job`.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use jiff::{SignedDuration, Timestamp};
 
-use super::{EventNote, fold::Identity};
+use super::{EventNote, fold::Identity, recent::Recent};
 
 /// So many different messages make one Event of the last of them and all that follow.
 pub const SIMILAR_EVENTS: usize = 10;
@@ -21,33 +19,37 @@ const COMBINED: &str = "(combined from similar events): ";
 
 #[derive(Debug, Default)]
 pub(super) struct Similar {
-    kinds: BTreeMap<Identity, (BTreeSet<Identity>, Timestamp)>,
-    /// The same, silent for the longest time first.
-    by_time: BTreeSet<(Timestamp, Identity)>,
+    kinds: Recent<Messages, SIMILAR_KINDS>,
+}
+
+/// Those of one kind that have Events of their own.
+#[derive(Debug, Clone, Copy, Default)]
+struct Messages {
+    told: [Identity; SIMILAR_EVENTS - 1],
+    count: usize,
+}
+
+impl Messages {
+    /// Whether it is one of them, now that it was added if there was room.
+    fn admit(&mut self, message: Identity) -> bool {
+        if !self.told[..self.count].contains(&message) {
+            let Some(free) = self.told.get_mut(self.count) else { return false };
+            *free = message;
+            self.count += 1;
+        }
+        true
+    }
 }
 
 impl Similar {
     /// The Event that tells this note, whose message changes if that is one of many.
     pub(super) fn combine(&mut self, note: &mut EventNote, now: Timestamp) -> Identity {
         let (own, kind) = (Identity::of(note), Identity::of_kind(note));
-        let known = self.kinds.remove(&kind);
-        if let Some((_, last)) = &known {
-            self.by_time.remove(&(*last, kind));
-        }
         let recent = |last: &Timestamp| now.duration_since(*last) <= SignedDuration::from_secs(SIMILAR_EVENT_SECONDS);
-        let mut messages = known.filter(|(_, last)| recent(last)).map(|(messages, _)| messages).unwrap_or_default();
-        let many = !messages.contains(&own) && messages.len() + 1 >= SIMILAR_EVENTS;
-        if !many {
-            messages.insert(own);
-        }
-        self.kinds.insert(kind, (messages, now));
-        self.by_time.insert((now, kind));
-        if self.kinds.len() > SIMILAR_KINDS
-            && let Some((_, oldest)) = self.by_time.pop_first()
-        {
-            self.kinds.remove(&oldest);
-        }
-        if !many {
+        let mut messages = self.kinds.get(kind).filter(|(last, _)| recent(last)).map(|(_, messages)| messages).unwrap_or_default();
+        let has_its_own = messages.admit(own);
+        self.kinds.insert(kind, now, messages);
+        if has_its_own {
             return own;
         }
         note.message.insert_str(0, COMBINED);
@@ -58,6 +60,8 @@ impl Similar {
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests {
+    use std::collections::BTreeSet;
+
     use k8s_openapi::api::core::v1::ObjectReference;
 
     use super::super::EventType;
@@ -90,14 +94,5 @@ mod tests {
         assert!(!told("a", "S", 11, 3).1.starts_with('(') && !told("b", "R", 11, 3).1.starts_with('('));
         assert_eq!(told("a", "R", 12, 3 + SIMILAR_EVENT_SECONDS).0, tenth);
         assert_eq!(told("a", "R", 13, 4 + 2 * SIMILAR_EVENT_SECONDS).1, "Created pod: p-13", "after a silence");
-    }
-
-    #[test]
-    fn what_is_remembered_is_bounded() {
-        let mut similar = Similar::default();
-        for number in 0..SIMILAR_KINDS + 10 {
-            similar.combine(&mut note(&format!("o{number}"), "R", String::new()), at(number as i64));
-        }
-        assert_eq!((similar.kinds.len(), similar.by_time.len()), (SIMILAR_KINDS, SIMILAR_KINDS));
     }
 }

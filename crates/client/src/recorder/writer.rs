@@ -14,7 +14,7 @@ use kube::{Api, Client, Error};
 use serde_json::json;
 use tokio::time::{sleep, timeout};
 
-use super::fold::{FOLDED_EVENTS, Folds, Identity, Written, object_hash};
+use super::fold::{Folds, Identity, Written, object_hash};
 use super::similar::Similar;
 use super::{EventNote, MESSAGE_LIMIT};
 use crate::backoff::RetryLimits;
@@ -46,7 +46,7 @@ pub(super) struct Writer {
 
 impl Writer {
     pub(super) fn new(client: Client, source: EventSource, dropped: Arc<AtomicU64>) -> Self {
-        Writer { client, source, dropped, folds: Folds::new(FOLDED_EVENTS), similar: Similar::default(), last_named: 0 }
+        Writer { client, source, dropped, folds: Folds::default(), similar: Similar::default(), last_named: 0 }
     }
 
     fn component(&self) -> &str {
@@ -58,11 +58,12 @@ impl Writer {
         let identity = self.similar.combine(&mut note, now);
         cut(&mut note.message, MESSAGE_LIMIT);
         // Kept over the tries: a create whose answer was lost is recognised by its name.
-        let name = self.event_name(&note, now);
+        let microsecond = u64::try_from(now.as_microsecond()).unwrap_or(0).max(self.last_named + 1);
+        self.last_named = microsecond;
         for attempt in 0..EVENT_ATTEMPTS {
-            let tried = timeout(EVENT_WRITE_TIMEOUT, self.try_write(&note, &identity, &name, now, attempt > 0));
+            let tried = timeout(EVENT_WRITE_TIMEOUT, self.try_write(&note, identity, microsecond, now, attempt > 0));
             let reason = match tried.await {
-                Ok(Ok(written)) => return self.folds.remember(identity, written),
+                Ok(Ok(written)) => return self.folds.insert(identity, now, written),
                 Ok(Err(error)) if !is_transient(&error) => {
                     return self.give_up(&note, &error.to_string());
                 }
@@ -91,27 +92,27 @@ impl Writer {
     async fn try_write(
         &mut self,
         note: &EventNote,
-        identity: &Identity,
-        name: &str,
+        identity: Identity,
+        microsecond: u64,
         now: Timestamp,
         is_retry: bool,
     ) -> Result<Written, Error> {
         let namespace = note.object.namespace.as_deref().filter(|namespace| !namespace.is_empty());
         let api: Api<Event> = Api::namespaced(self.client.clone(), namespace.unwrap_or(CLUSTER_SCOPED_NAMESPACE));
-        if let Some(known) = self.folds.find(identity) {
+        if let Some((_, known)) = self.folds.get(identity) {
             let count = known.count.saturating_add(1);
             let repeat = Patch::Merge(json!({ "count": count, "lastTimestamp": Time(now), "message": note.message }));
-            match metadata_only::patch(&api, &known.name, self.component(), &repeat).await {
+            match metadata_only::patch(&api, &self.event_name(note, known.microsecond), self.component(), &repeat).await {
                 Ok(_) => {
-                    return Ok(Written { name: known.name, count });
+                    return Ok(Written { count, ..known });
                 }
                 // It expired on the server: this is the first of a new one.
-                Err(error) if is_not_found(&error) => self.folds.forget(identity),
+                Err(error) if is_not_found(&error) => self.folds.remove(identity),
                 Err(error) => return Err(error),
             }
         }
-        let event = self.event(note, name, api_namespace(namespace), now);
-        let written = Written { name: name.to_owned(), count: 1 };
+        let event = self.event(note, &self.event_name(note, microsecond), api_namespace(namespace), now);
+        let written = Written { microsecond, count: 1 };
         match metadata_only::create(&api, self.component(), &event).await {
             Ok(_) => Ok(written),
             // The try before had come through, only its answer was lost.
@@ -139,9 +140,7 @@ impl Writer {
 
     /// `<object name>.<16 hexadecimal digits>`: the time in microseconds, then digits that tell sources apart. Events of one object so sort
     /// by name in the order they happened: clients list by name, and times inside an Event have only whole seconds.
-    fn event_name(&mut self, note: &EventNote, now: Timestamp) -> String {
-        let microsecond = u64::try_from(now.as_microsecond()).unwrap_or(0);
-        self.last_named = microsecond.max(self.last_named + 1);
+    fn event_name(&self, note: &EventNote, microsecond: u64) -> String {
         let object = &note.object;
         let mut hash = object_hash(object);
         hash.add_text(self.source.component.as_deref());
@@ -150,7 +149,7 @@ impl Writer {
         cut(&mut stem, NAME_LIMIT - SUFFIX_LENGTH);
         // A label of a name may not end in these.
         stem.truncate(stem.trim_end_matches(['.', '-']).len());
-        format!("{stem}.{:013x}{:03x}", self.last_named, hash.0 & 0xfff)
+        format!("{stem}.{microsecond:013x}{:03x}", hash.0 & 0xfff)
     }
 }
 

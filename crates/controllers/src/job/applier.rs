@@ -24,7 +24,7 @@ use piecework_reconcile::{
     ownership::{self, ObjectRef, TRACKING_FINALIZER},
 };
 use serde_json::json;
-use std::{collections::BTreeMap, future::Future, sync::Arc};
+use std::{collections::BTreeMap, sync::Arc};
 
 #[derive(Debug, thiserror::Error)]
 pub enum ApplyError {

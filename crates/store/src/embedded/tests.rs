@@ -307,6 +307,22 @@ async fn a_failing_disk_shows_nothing_and_loses_nothing() {
     assert_eq!(store.get("a").await.unwrap().0.unwrap().value, "3");
 }
 
+#[tokio::test]
+async fn objects_move_together_after_much_work_and_stay_the_same() {
+    let directory = in_memory();
+    let store = EmbeddedStore::open(directory.path(), EmbeddedOptions { resident_bytes: 0, ..EmbeddedOptions::default() }).unwrap();
+    set(&store, "kept", "1").await;
+    let before = store.get("kept").await.unwrap().0.unwrap();
+    for number in 0..1000 {
+        set(&store, "busy", &number.to_string()).await;
+    }
+    let after = store.get("kept").await.unwrap().0.unwrap();
+    assert!(after == before && after.value.as_ptr() != before.value.as_ptr());
+    // Its row is still known: the past is read from there.
+    let changed = set(&store, "kept", "2").await;
+    assert_eq!(store.list("kept", None, 0, Some(changed - 1)).await.unwrap().entries, [before]);
+}
+
 /// What a loss of power leaves of the write that was under way: it breaks off, or one of its sectors never reached the disk.
 #[tokio::test]
 async fn a_torn_last_write_is_none() {
