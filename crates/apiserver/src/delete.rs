@@ -28,7 +28,7 @@ use crate::{
 };
 
 /// Objects of a collection that are deleted at the same time, and so share a sync.
-pub const DELETIONS_AT_ONCE: usize = 128;
+pub const DELETIONS_AT_ONCE: usize = 32;
 
 /// What became of the object.
 pub(crate) struct Deleted {

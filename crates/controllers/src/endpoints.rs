@@ -32,6 +32,8 @@ use std::{collections::BTreeMap, sync::Arc};
 
 /// Index of slices by "namespace/service".
 const BY_SERVICE: &str = "service";
+/// Index of Pods that can be behind a Service, by namespace.
+const REACHABLE: &str = "reachable";
 
 pub(crate) fn start(informers: &mut Informers, client: &Client, tasks: &mut Tasks) {
     let queue: Workqueue<String> = Workqueue::new(CATCH_UP);
@@ -46,6 +48,8 @@ pub(crate) fn start(informers: &mut Informers, client: &Client, tasks: &mut Task
             added.add(key);
         }
     });
+    let reachable = |pod: &Pod| endpoints::address(pod).and_then(|_| pod.metadata.namespace.clone()).into_iter().collect();
+    informers.pods.informer.add_index(REACHABLE, reachable);
     let (added, services) = (queue.clone(), informers.services.cache.clone());
     informers.pods.informer.add_handler(move |delta: &Delta<Pod>| {
         let (old, new) = delta.sides();
@@ -56,7 +60,7 @@ pub(crate) fn start(informers: &mut Informers, client: &Client, tasks: &mut Task
         }
         let namespace = delta.object().metadata.namespace.as_deref().unwrap_or_default();
         for service in services.by_index(BY_NAMESPACE, namespace) {
-            if [old, new].into_iter().flatten().any(|pod| selects(&service, pod)) {
+            if [old, new].into_iter().flatten().any(|pod| endpoints::address(pod).is_some() && selects(&service, pod)) {
                 added.add(object_key(&service.metadata));
             }
         }
@@ -134,7 +138,7 @@ impl Shell {
         if selector(&service).is_none() {
             return Ok(Again::No);
         }
-        let pods: Vec<Arc<Pod>> = self.pods.by_index(BY_NAMESPACE, namespace).into_iter().filter(|pod| selects(&service, pod)).collect();
+        let pods: Vec<Arc<Pod>> = self.pods.by_index(REACHABLE, namespace).into_iter().filter(|pod| selects(&service, pod)).collect();
         let plan = endpoints::reconcile(&service, &pods, &self.slices.by_index(BY_SERVICE, &key), present.as_deref());
         let slices: Api<EndpointSlice> = Api::namespaced(self.client.clone(), namespace);
         let parameters = writes::parameters();

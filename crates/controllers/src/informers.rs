@@ -31,7 +31,7 @@ use piecework_reconcile::{job::pods::settled, ownership};
 pub const BY_JOB: &str = "job";
 /// Index of Jobs, Pods and Services by namespace.
 pub const BY_NAMESPACE: &str = "namespace";
-/// Index of Pods by the node they are bound to.
+/// Index of Pods that have not ended by the node they are bound to.
 pub const BY_NODE: &str = "node";
 /// Index of any object by the UIDs of its owners.
 pub const BY_OWNER: &str = "owner";
@@ -150,7 +150,7 @@ impl Informers {
             let owner = ownership::controller(&pod.metadata).filter(|owner| owner.kind == "Job" && !settled(pod));
             owner.map(|owner| owner.uid.clone()).into_iter().collect()
         });
-        pods.add_index(BY_NODE, |pod: &Pod| pod::node(pod).map(str::to_owned).into_iter().collect());
+        pods.add_index(BY_NODE, |pod: &Pod| pod::node(pod).filter(|_| !pod::has_ended(pod)).map(str::to_owned).into_iter().collect());
         pods.add_index(BY_NAMESPACE, |pod: &Pod| pod.metadata.namespace.iter().cloned().collect());
         informers.services.informer.add_index(BY_NAMESPACE, |service: &Service| service.metadata.namespace.iter().cloned().collect());
         informers

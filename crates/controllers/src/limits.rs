@@ -10,6 +10,8 @@ pub const JOB_BACKOFF_CAP: Duration = BACKOFF_CAP.unsigned_abs();
 /// Jobs worked on at the same time by default. Upstream has 5; a sync waits for durable writes most of its time, and many Jobs should share
 /// those.
 pub const JOB_WORKERS: usize = 64;
+/// Pods of Jobs that are gone or finished, freed of their finalizer at the same time.
+pub const ORPHAN_WORKERS: usize = 16;
 /// CronJobs worked on at the same time (spec/jobs.md, appendix B).
 pub const CRON_JOB_WORKERS: usize = 5;
 /// Finished Jobs looked at for their TTL at the same time.
@@ -45,6 +47,10 @@ pub const UNSCHEDULABLE_RETRY: Duration = Duration::from_secs(300);
 /// Unschedulable Pods that are told the same again in one round: so many Events are written at once. The others' turn comes in later
 /// rounds.
 pub const REPEATS_PER_ROUND: usize = 256;
+/// Pods at the head of the queue. While more than these are unschedulable, only they are decided whenever something changes.
+pub const QUEUE_HEAD: usize = 64;
+/// The others are decided after this time for each unschedulable Pod: about ten times what deciding one takes.
+pub const QUEUE_TAIL_PAUSE: Duration = Duration::from_micros(100);
 /// Delay after a binding failed; doubles up to the cap (spec/jobs.md 11).
 pub const SCHEDULING_RETRY_BASE: Duration = Duration::from_secs(1);
 /// Longest delay between tries of a binding.

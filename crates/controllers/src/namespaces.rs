@@ -90,10 +90,11 @@ impl Shell {
         let mut left = Vec::new();
         for resource in registry::contents().into_iter().map(registry::resource) {
             let api: Api<DynamicObject> = Api::namespaced_with(self.client.clone(), &name, &resource);
-            for object in api.list_metadata(&ListParams::default()).await?.items {
-                if object.metadata.deletion_timestamp.is_none() {
-                    writes::delete(&api, &ObjectRef::of(&object.metadata), PropagationPolicy::Background, None).await?;
-                }
+            let listed = api.list_metadata(&ListParams::default()).await?.items.into_iter().map(|object| object.metadata);
+            let staying: Vec<ObjectRef> =
+                listed.filter(|meta| meta.deletion_timestamp.is_none()).map(|meta| ObjectRef::of(&meta)).collect();
+            for some in staying.chunks(crate::limits::REQUESTS_PER_STAGE) {
+                writes::each(some.iter().map(|object| writes::delete(&api, object, PropagationPolicy::Background, None)).collect()).await?;
             }
             let pods = resource.kind == "Pod" && resource.group.is_empty();
             let (finalizers, wait) = if pods { self.pods(&name).await? } else { (finalizers(&api).await?, false) };

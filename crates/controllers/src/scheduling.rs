@@ -1,7 +1,7 @@
 //! The scheduler's shell: waiting Pods and nodes in, bindings and conditions out (spec/jobs.md 11).
 //!
 //! In: Pods as they change, the caches of nodes, storage and budgets. Out: POST `pods/binding`, what claims get, PodScheduled=False,
-//! Events. Never: decides; binds a Pod twice; polls. One round decides all waiting Pods at once; bindings that the watch has not shown yet
+//! Events. Never: decides; binds a Pod twice; polls. One round decides many waiting Pods at once; bindings that the watch has not shown yet
 //! are assumed.
 
 mod storage;
@@ -46,7 +46,7 @@ use std::{
     time::Duration,
 };
 use storage::{Storage, Written};
-use tokio::sync::Notify;
+use tokio::{sync::Notify, time::Instant};
 
 const RETRY: RetryLimits = RetryLimits { base: limits::SCHEDULING_RETRY_BASE, cap: limits::SCHEDULING_RETRY_CAP };
 
@@ -105,6 +105,7 @@ pub(crate) fn start(informers: &mut Informers, client: &Client, clock: &Arc<dyn 
         assumed: BTreeMap::new(),
         told: BTreeMap::new(),
         repeats: AtomicUsize::new(0),
+        tail_waits_until: None,
         backoff: Backoff::new(RETRY),
     };
     let all_pods = informers.pods.cache.clone();
@@ -150,18 +151,23 @@ struct Shell {
     told: BTreeMap<String, Told>,
     /// Pods that were told the same again in this round.
     repeats: AtomicUsize,
+    /// Until then only the head of the queue is decided: thousands that wait for room would be decided anew for each Pod that ends.
+    tail_waits_until: Option<Instant>,
     backoff: Backoff,
 }
 
 impl Shell {
-    /// Decides everything that waits; how long to sleep if nothing changes.
+    /// Decides what waits; how long to sleep if nothing changes.
     async fn round(&mut self) -> Duration {
-        let (waiting, placed) = self.look();
+        let tail_waits_until = self.tail_waits_until.filter(|until| *until > Instant::now());
+        let (waiting, placed) = self.look(tail_waits_until.is_some());
         if waiting.is_empty() {
+            self.told.clear();
             return limits::UNSCHEDULABLE_RETRY;
         }
         let (namespaces, claims, budgets) = (self.namespace_labels(), self.storage.look(), self.budgets.list());
         let decisions = places_first(schedule(&self.nodes.list(), &placed, &waiting, &namespaces, &claims, &budgets));
+        let left = decisions.iter().filter(|decision| matches!(decision, Decision::Unschedulable { .. })).count();
         *self.repeats.get_mut() = 0;
         let shell = &*self;
         let outcomes: Vec<Outcome> =
@@ -179,20 +185,25 @@ impl Shell {
                 Outcome::Failed => failed = true,
             }
         }
+        if left > limits::QUEUE_HEAD {
+            self.tail_waits_until = Some(Instant::now() + limits::QUEUE_TAIL_PAUSE * u32::try_from(left).unwrap_or(u32::MAX));
+        }
         if failed {
             return self.backoff.fail();
         }
         self.backoff.reset();
-        limits::UNSCHEDULABLE_RETRY
+        tail_waits_until.map_or(limits::UNSCHEDULABLE_RETRY, |until| until.duration_since(Instant::now()))
     }
 
     /// Who waits, and, if anybody does, who takes room, both at one moment.
-    fn look(&mut self) -> (Vec<Arc<Pod>>, Vec<Arc<Placed>>) {
+    fn look(&mut self, only_head: bool) -> (Vec<Arc<Pod>>, Vec<Arc<Placed>>) {
         let pods = self.pods.lock().unwrap_or_else(PoisonError::into_inner);
         self.assumed.retain(|uid, _| pods.waiting.contains_key(uid));
-        self.told.retain(|uid, _| pods.waiting.contains_key(uid));
-        let waiting: Vec<Arc<Pod>> =
-            pods.waiting.iter().filter(|(uid, _)| !self.assumed.contains_key(*uid)).map(|(_, pod)| pod.clone()).collect();
+        if !only_head {
+            self.told.retain(|uid, _| pods.waiting.contains_key(uid));
+        }
+        let unbound = pods.queue().filter(|pod| !self.assumed.contains_key(ownership::uid(&pod.metadata)));
+        let waiting: Vec<Arc<Pod>> = unbound.take(if only_head { limits::QUEUE_HEAD } else { usize::MAX }).cloned().collect();
         let placed = if waiting.is_empty() { Vec::new() } else { pods.placed.values().chain(self.assumed.values()).cloned().collect() };
         (waiting, placed)
     }

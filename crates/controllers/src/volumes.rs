@@ -42,8 +42,10 @@ use std::{
     sync::{Arc, Mutex, PoisonError},
 };
 
-/// Index of Pods by `namespace/claim`.
+/// Index of Pods that have not ended by `namespace/claim`.
 const BY_CLAIM: &str = "claim";
+/// The same of Pods on nodes, also the thousands of a large Job that have ended: it counts only whether there is one.
+const BY_HELD_CLAIM: &str = "held claim";
 /// Name in Events, as upstream's.
 const COMPONENT: &str = "persistentvolume-controller";
 /// Mode of a new volume: containers may run as any user.
@@ -175,10 +177,12 @@ enum StepError {
 
 impl Shell {
     fn new(informers: &mut Informers, client: &Client, clock: &Arc<dyn Clock>, host: Option<HostVolumes>) -> Self {
-        informers.pods.informer.add_index(BY_CLAIM, |pod: &Pod| {
+        let claims_if = |pod: &Pod, indexed: bool| -> Vec<String> {
             let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
-            claims::names(pod).map(|claim| format!("{namespace}/{claim}")).collect()
-        });
+            claims::names(pod).filter(|_| indexed).map(|claim| format!("{namespace}/{claim}")).collect()
+        };
+        informers.pods.informer.add_index(BY_CLAIM, move |pod: &Pod| claims_if(pod, !pod::has_ended(pod)));
+        informers.pods.informer.add_index(BY_HELD_CLAIM, move |pod: &Pod| claims_if(pod, pod::node(pod).is_some()));
         Shell {
             client: client.clone(),
             recorder: Recorder::new(client.clone(), COMPONENT, clock.clone()),
@@ -218,8 +222,9 @@ impl Shell {
         let mut usage = BTreeMap::new();
         for claim in &claims {
             let of = ObjectRef::of(&claim.metadata);
-            let users = self.pods.by_index(BY_CLAIM, &format!("{}/{}", of.namespace, of.name));
-            let mut all = Usage::default();
+            let key = format!("{}/{}", of.namespace, of.name);
+            let users = self.pods.by_index(BY_CLAIM, &key);
+            let mut all = Usage { held: self.pods.any_by_index(BY_HELD_CLAIM, &key), ..Usage::default() };
             for pod in &users {
                 let one = usage_of(pod);
                 all.held |= one.held;

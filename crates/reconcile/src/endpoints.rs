@@ -87,6 +87,11 @@ fn same(slice: &EndpointSlice, desired: &EndpointSlice) -> bool {
     content(slice) == content(desired)
 }
 
+/// None for a Pod that is behind no Service: it has none yet, or has ended.
+pub fn address(pod: &Pod) -> Option<&str> {
+    pod.status.as_ref()?.pod_ip.as_deref().filter(|address| !address.is_empty() && !has_ended(pod))
+}
+
 /// A Pod with an address.
 struct Behind<'a> {
     pod: &'a Pod,
@@ -99,9 +104,8 @@ struct Behind<'a> {
 fn behind<'a>(service: &Service, pods: &'a [Arc<Pod>]) -> Vec<Behind<'a>> {
     let mut found: Vec<Behind<'_>> = pods
         .iter()
-        .filter(|pod| !has_ended(pod))
         .filter_map(|pod| {
-            let address = pod.status.as_ref()?.pod_ip.as_deref().filter(|address| !address.is_empty())?;
+            let address = address(pod)?;
             let terminating = pod.metadata.deletion_timestamp.is_some();
             Some(Behind { pod, address, ready: is_ready(pod), terminating, ports: ports(service, pod) })
         })

@@ -45,6 +45,7 @@ async fn capabilities_seccomp_and_no_new_privileges() {
         assert_eq!((mask("CapInh"), mask("CapAmb")), (0, 0), "{}", spec.name);
         assert_eq!((status["Seccomp"], status["NoNewPrivs"]), (seccomp, "1"), "{}", spec.name);
         assert_eq!(mask("SigIgn") | mask("SigBlk"), 0, "signals are as a program expects them");
+        assert_eq!(status.get("THP_enabled"), own.get("THP_enabled"), "shims do without large pages, containers need not");
         let speculation = "Speculation_Store_Bypass";
         assert_eq!(status.get(speculation), own.get(speculation), "{}: the filter slows nobody down", spec.name);
     }

@@ -78,12 +78,7 @@ pub fn schedule(
         }
     }
     let mut queue: Vec<&Arc<Pod>> = pending.iter().filter(|pod| waits(pod)).collect();
-    queue.sort_by_cached_key(|pod| {
-        let (priority, meta) = (preemption::priority(pod), &pod.metadata);
-        // Times have whole seconds. Of an Indexed Job's Pods that came together, the shorter names have the lower indexes.
-        let name = meta.name.clone().map(|name| (name.len(), name));
-        (std::cmp::Reverse(priority), meta.creation_timestamp.clone(), meta.namespace.clone(), name)
-    });
+    queue.sort_by_cached_key(|pod| pods::Position::of(pod));
     let (mut volumes, mut chosen) = (BTreeSet::new(), BTreeSet::new());
     let decisions = queue.into_iter().filter_map(|pod| {
         let namespace = pod.metadata.namespace.as_deref();

@@ -100,6 +100,12 @@ struct Contents<K> {
     indexes: BTreeMap<String, Index<K>>,
 }
 
+impl<K> Contents<K> {
+    fn index(&self, name: &str) -> &Index<K> {
+        self.indexes.get(name).unwrap_or_else(|| panic!("the informer has no index {name}"))
+    }
+}
+
 /// A handle to the cache; clones share it. Reads never wait for the network.
 pub struct Cache<K> {
     contents: Arc<RwLock<Contents<K>>>,
@@ -162,13 +168,13 @@ impl<K> Cache<K> {
     /// twice.
     pub fn by_indexes<const N: usize>(&self, wanted: [(&str, &str); N]) -> Vec<Arc<K>> {
         let contents = self.read();
-        let keys = wanted.iter().flat_map(|(name, value)| {
-            let Some(index) = contents.indexes.get(*name) else {
-                panic!("the informer has no index {name}");
-            };
-            index.keys.get(*value).into_iter().flatten()
-        });
+        let keys = wanted.iter().flat_map(|(name, value)| contents.index(name).keys.get(*value).into_iter().flatten());
         keys.filter_map(|key| contents.objects.get(key).map(Arc::clone)).collect()
+    }
+
+    /// Whether `by_index` would find anything.
+    pub fn any_by_index(&self, name: &str, value: &str) -> bool {
+        self.read().index(name).keys.contains_key(value)
     }
 
     /// Resolves when the first list is in the cache and was given to the handlers. Never resolves if the informer is dropped before.

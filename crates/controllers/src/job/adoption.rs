@@ -3,10 +3,11 @@
 //!
 //! In: Jobs and Pods. Out: values of indexes. Never: different values for a Job and a Pod that its selector matches.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, sync::Arc};
 
 use k8s_openapi::api::{batch::v1::Job, core::v1::Pod};
 use piecework_api::strategy::CONTROLLER_UID_LABELS;
+use piecework_client::informer::Cache;
 use piecework_reconcile::ownership::{self, TRACKING_FINALIZER};
 
 use crate::informers::Informers;
@@ -32,8 +33,13 @@ pub fn scope(job: &Job) -> String {
     narrow(namespace, wanted).unwrap_or_else(|| namespace.to_owned())
 }
 
+/// The Jobs whose selectors may match a Pod without a controller.
+pub fn candidates(jobs: &Cache<Job>, pod: &Pod) -> Vec<Arc<Job>> {
+    scopes(pod).iter().flat_map(|scope| jobs.by_index(BY_SCOPE, scope)).collect()
+}
+
 /// Where a Pod is found; nowhere if it has a controller.
-pub fn scopes(pod: &Pod) -> Vec<String> {
+fn scopes(pod: &Pod) -> Vec<String> {
     if ownership::controller(&pod.metadata).is_some() {
         return Vec::new();
     }

@@ -17,6 +17,7 @@ mod refused;
 use crate::{
     Options, Scope, Tasks,
     informers::{BY_JOB, Informers},
+    limits,
     metrics::Metrics,
     work::{Again, RETRY, work},
 };
@@ -87,10 +88,13 @@ pub(crate) fn start(informers: &mut Informers, client: &Client, clock: &Arc<dyn 
         });
     }
     let orphans = Arc::new(orphans::Orphans { client: client.clone(), jobs, pods, settings });
-    tasks.spawn(async move {
-        orphans.synced().await;
-        work(orphan_queue, "orphan pod", |key| orphans.sync(key)).await;
-    });
+    for _ in 0..limits::ORPHAN_WORKERS {
+        let (orphans, orphan_queue) = (orphans.clone(), orphan_queue.clone());
+        tasks.spawn(async move {
+            orphans.synced().await;
+            work(orphan_queue, "orphan pod", |key| orphans.sync(key)).await;
+        });
+    }
 }
 
 struct Controller {
@@ -232,12 +236,10 @@ fn watch_pods(
             }
         }
         let Some(pod) = new else { return };
-        for scope in adoption::scopes(pod) {
-            for job in jobs.by_index(BY_SCOPE, &scope) {
-                let selector = job.spec.as_ref().and_then(|spec| spec.selector.as_ref());
-                if label_selector::matches(selector, pod.metadata.labels.as_ref()) {
-                    queue.add(object_key(&job.metadata));
-                }
+        for job in adoption::candidates(&jobs, pod) {
+            let selector = job.spec.as_ref().and_then(|spec| spec.selector.as_ref());
+            if label_selector::matches(selector, pod.metadata.labels.as_ref()) {
+                queue.add(object_key(&job.metadata));
             }
         }
         if ownership::has_finalizer(&pod.metadata, TRACKING_FINALIZER) && !has_live_job(&jobs, pod) {

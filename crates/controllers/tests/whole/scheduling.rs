@@ -46,6 +46,21 @@ async fn room_that_becomes_free_is_used() {
     assert_eq!(done.status.unwrap().succeeded, Some(5));
 }
 
+/// More than the head of the queue wait in vain.
+#[tokio::test]
+async fn pods_behind_a_crowd_get_their_turn() {
+    let cluster = Cluster::start().await;
+    cluster.add_node("only", "2").await;
+    let mut crowd = job("crowd", Some(0), json!({"parallelism": 100, "completions": 100}));
+    crowd["spec"]["template"]["spec"]["containers"][0]["resources"] = json!({"requests": {"cpu": "3"}});
+    cluster.create_job(crowd).await;
+    cluster.pods_when(|pods| pods.iter().filter(|pod| unscheduled(pod).is_some()).count() == 100).await;
+    cluster.create_job(job("latecomer", Some(0), json!({"completions": 5}))).await;
+    cluster.job_when("latecomer", finished).await;
+    cluster.add_node("large", "30").await;
+    cluster.job_when("crowd", finished).await;
+}
+
 /// Two disks, each in a machine of its own.
 #[tokio::test]
 async fn a_volume_is_bound_where_its_pod_can_run() {

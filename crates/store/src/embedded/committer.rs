@@ -15,7 +15,6 @@ use super::database::{Database, Group};
 use super::group_sizes::GroupSizes;
 use super::options::{
     CHECKPOINT_BYTES, EmbeddedOptions, GROUP_BYTES, GROUP_TRANSACTIONS, RELAXED_SYNC_DELAY, RELAXED_UNSYNCED, RESERVED_REVISIONS,
-    VACUUM_BYTES,
 };
 use super::outage::Outage;
 use super::staging::{Staged, Staging};
@@ -155,7 +154,7 @@ impl Committer {
 
     /// None: the time for unsynced relaxed writes has come.
     fn next_request(&mut self, queue: &Receiver<Request>) -> Result<Option<Request>, ()> {
-        while self.may_vacuum && self.unsynced.is_empty() {
+        while self.may_vacuum && self.unsynced.is_empty() && self.now() >= self.log_restart_at {
             match queue.try_recv() {
                 Ok(request) => return Ok(Some(request)),
                 Err(TryRecvError::Empty) => self.vacuum(),
@@ -346,9 +345,9 @@ impl Committer {
     fn vacuum(&mut self) {
         self.may_vacuum =
             self.database.vacuum().inspect_err(|error| tracing::warn!(%error, "the store's file stays long")).unwrap_or(false);
+        // Only this makes the file shorter, and step after step would fill the log, on a disk that may be full.
         if self.may_vacuum {
-            self.log_growth += VACUUM_BYTES as usize;
-            self.tend_log();
+            self.restart_log();
         }
     }
 
@@ -357,14 +356,16 @@ impl Committer {
             self.log_growth = 0;
             self.checkpoints.nudge();
         }
-        if self.now() < self.log_restart_at || !self.checkpoints.take_log_too_long() {
-            return;
+        if self.now() >= self.log_restart_at && self.checkpoints.take_log_too_long() {
+            self.restart_log();
         }
-        match self.database.restart_log() {
-            Ok(true) => {}
+    }
+
+    fn restart_log(&mut self) {
+        let restarted = self.database.restart_log().inspect_err(|error| tracing::warn!(%error, "the write-ahead log stays long"));
+        if !restarted.unwrap_or(false) {
             // The next checkpoint finds it too long again.
-            Ok(false) => self.log_restart_at = self.now() + LOG_RESTART_PAUSE,
-            Err(error) => tracing::warn!(%error, "the write-ahead log stays long"),
+            self.log_restart_at = self.now() + LOG_RESTART_PAUSE;
         }
     }
 
