@@ -31,7 +31,10 @@ impl CommitterThread {
         let (requests, queue) = mpsc::channel();
         let thread = std::thread::Builder::new()
             .name("store-committer".into())
-            .spawn(move || committer.run(&queue))
+            .spawn(move || {
+                let_others_finish();
+                committer.run(&queue)
+            })
             .map_err(|cause| Error::backend("start the committer", cause))?;
         Ok(CommitterThread { requests, slots: Arc::new(Semaphore::new(QUEUED_REQUESTS)), thread: Some(thread) })
     }
@@ -50,6 +53,18 @@ impl CommitterThread {
         }
         // A committer that ended before it saw the request had been closed already.
         answer.await.unwrap_or(Ok(()))
+    }
+}
+
+/// The calling thread keeps its share of the processors, but pushes nobody aside when it wakes up. A free processor takes it at once. If
+/// there is none, those who are preparing more writes finish first, and one sync serves them all: with a third of the syncs a busy server
+/// gets a fifth more done (docs/performance.md).
+fn let_others_finish() {
+    // SAFETY: all zeros are a valid `sched_param`, which is only read. Where the call is refused the thread stays as it is.
+    unsafe {
+        if libc::sched_getscheduler(0) == libc::SCHED_OTHER {
+            libc::sched_setscheduler(0, libc::SCHED_BATCH, &std::mem::zeroed());
+        }
     }
 }
 
