@@ -25,16 +25,13 @@ unsafe extern "C" {
     fn mi_collect(force: bool);
 }
 
-/// How often a thread that goes to sleep looks how much there is to do. Longer than a start takes, which is no work that large pages pay
-/// for.
+/// How often a thread that goes to sleep looks how much there is to do.
 const LOOK_INTERVAL: Duration = Duration::from_millis(300);
 /// A thread that has seen nothing but idleness for so long gives memory back.
 const COLLECT_INTERVAL: Duration = Duration::from_secs(5);
 /// A process that used more than this part of one core since the last look is at work, and would ask the kernel for the same memory again
 /// at once.
 const BUSY: f64 = 0.2;
-/// A process that uses more than this part of one core has so much to do that large pages pay.
-const CROWDED: f64 = 0.8;
 
 /// Whether the process has worked since it was idle last; its start is work.
 static WORKED: AtomicBool = AtomicBool::new(true);
@@ -66,29 +63,22 @@ pub fn before_sleep() {
     if share >= BUSY {
         idle_since = at;
         WORKED.store(true, Ordering::Relaxed);
-        if share >= CROWDED {
-            large_pages(true);
-        }
     } else if at.duration_since(idle_since) >= COLLECT_INTERVAL {
         idle_since = at;
         // SAFETY: the function has no preconditions; it touches only memory that is free.
         unsafe { mi_collect(true) };
         if WORKED.swap(false, Ordering::Relaxed) {
-            large_pages(false);
             program_text::release();
         }
     }
     LAST.set(Some(Look { at, used, idle_since }));
 }
 
-/// Whether new memory may come in pages of 2 MiB. They make much work a sixth faster, and an idle server, which uses a little of each,
-/// twice as large. Before anything is allocated: not.
-pub fn large_pages(allowed: bool) {
-    static ALLOWED: AtomicBool = AtomicBool::new(true);
-    if ALLOWED.swap(allowed, Ordering::Relaxed) != allowed {
-        // Where the kernel has none, nothing changes.
-        let _ = nix::sys::prctl::set_thp_disable(!allowed);
-    }
+/// For the beginning of the process. Pages of 2 MiB make an idle server, which uses a little of each, twice as large, and a busy one no
+/// faster.
+pub fn without_large_pages() {
+    // Where the kernel has none, nothing changes.
+    let _ = nix::sys::prctl::set_thp_disable(true);
 }
 
 /// Of all threads since the process began.

@@ -56,7 +56,7 @@ fn main() -> ExitCode {
         return ExitCode::from(code);
     }
     allow_open_files();
-    allocator::large_pages(false);
+    allocator::without_large_pages();
     let mut arguments = match arguments::Arguments::try_parse() {
         Ok(arguments) => arguments,
         Err(error) => {

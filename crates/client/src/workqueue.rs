@@ -152,6 +152,14 @@ impl<K: Ord + Clone> Workqueue<K> {
         self.shared.changed.notify_one();
     }
 
+    /// Takes back `add_after`, for a key whose object is gone.
+    pub fn cancel_delay(&self, key: &K) {
+        let mut state = self.state();
+        if let Some(due) = state.due_of.remove(key) {
+            state.delayed.remove(&due);
+        }
+    }
+
     /// Starts the key's backoff over. Does not take it out of the queue.
     pub fn forget(&self, key: &K) {
         self.state().failures.remove(key);
@@ -370,5 +378,15 @@ mod tests {
         assert_eq!(take(&queue).await, "a");
         queue.add_after("huge", Duration::MAX);
         assert_eq!(queue.get().now_or_never(), None);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_delay_that_was_taken_back_brings_nothing() {
+        let second = Duration::from_secs(1);
+        let queue = Workqueue::new(RetryLimits { base: second, cap: second });
+        queue.add_after("gone", second);
+        queue.add_after("stays", 2 * second);
+        queue.cancel_delay(&"gone");
+        assert_eq!(queue.get().await, "stays");
     }
 }

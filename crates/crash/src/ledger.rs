@@ -57,6 +57,10 @@ impl Ledger {
             entry.uid = uid;
             let leaving = job.metadata.deletion_timestamp.is_some();
             ensure!(leaving || entry.deletion != Deletion::Acknowledged, "the deletion of Job {name} was acknowledged, and it is there");
+            if leaving && entry.deletion == Deletion::Asked {
+                // Only the answer was lost. Nobody asks again, and the Job would be waited for after it has gone.
+                entry.deletion = Deletion::Acknowledged;
+            }
         }
         ensure!(there.is_empty(), "nobody created {:?}", there.keys());
         forgotten.iter().for_each(|name| drop(self.jobs.remove(name)));

@@ -220,7 +220,8 @@ async fn next<K>(api: Api<K>, revision: String) -> Result<()>
 where
     K: Resource + Clone + DeserializeOwned + std::fmt::Debug,
 {
-    let stream = api.watch(&WatchParams::default(), &revision).await?;
+    // A bookmark every minute would look like progress.
+    let stream = api.watch(&WatchParams::default().disable_bookmarks(), &revision).await?;
     pin_mut!(stream);
     tokio::time::timeout(STUCK, stream.next()).await.with_context(|| format!("nothing happened for {STUCK:?}"))?;
     Ok(())

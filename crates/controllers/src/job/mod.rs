@@ -117,6 +117,8 @@ impl Controller {
     async fn sync(&self, key: String) -> Result<Again, ApplyError> {
         let Some(job) = self.jobs.get(&key) else {
             self.refused.leave(&key);
+            // Its deadline may be months away.
+            self.queue.cancel_delay(&key);
             return Ok(Again::No);
         };
         // What is known is read before the Pods: a fact learnt in between only makes this sync wait for the next event.
