@@ -42,6 +42,7 @@ fn a_failing_disk_loses_nothing_and_needs_no_hands() {
     nix::unistd::mkfifo(&go, nix::sys::stat::Mode::S_IRWXU).unwrap();
     let mut command = Command::new(fixture::PIECEWORK);
     command.arg("server").env("LD_PRELOAD", piecework_crash::syncs::library(directory.path()).unwrap()).env("PIECEWORK_DISK", &fault);
+    command.env_remove("RUST_LOG");
     let mut server = Server::launch(command, &data, "127.0.0.1:0", &[]);
     let k = Kubectl::new(&fixture::newest_kubectl(), &server, "default");
     let rows = [

@@ -188,11 +188,12 @@ impl Shell {
         if left > limits::QUEUE_HEAD {
             self.tail_waits_until = Some(Instant::now() + limits::QUEUE_TAIL_PAUSE * u32::try_from(left).unwrap_or(u32::MAX));
         }
+        let again = tail_waits_until.map_or(limits::UNSCHEDULABLE_RETRY, |until| until.duration_since(Instant::now()));
         if failed {
-            return self.backoff.fail();
+            return self.backoff.fail().min(again);
         }
         self.backoff.reset();
-        tail_waits_until.map_or(limits::UNSCHEDULABLE_RETRY, |until| until.duration_since(Instant::now()))
+        again
     }
 
     /// Who waits, and, if anybody does, who takes room, both at one moment.

@@ -5,7 +5,7 @@
 //! Never: shows or acknowledges a strict write before its sync; lets a relaxed write see a revision that a crash could give out again.
 
 use std::sync::Arc;
-use std::sync::mpsc::{Receiver, RecvTimeoutError, TryRecvError};
+use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::time::Duration;
 
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
@@ -29,6 +29,8 @@ const NEEDLESS_ROWS: usize = 512;
 const GROUP_OVERHEAD_BYTES: usize = 16 << 10;
 /// Pause before the log is restarted again when a reader was in the way: each try holds up all writes for a moment.
 const LOG_RESTART_PAUSE: Duration = Duration::from_secs(5);
+/// Time without a write before each step that makes the file shorter: who writes one thing after the other does not wait for one.
+const VACUUM_QUIET: Duration = Duration::from_millis(20);
 
 pub(super) type Reply<T> = oneshot::Sender<Result<T, Error>>;
 
@@ -155,10 +157,10 @@ impl Committer {
     /// None: the time for unsynced relaxed writes has come.
     fn next_request(&mut self, queue: &Receiver<Request>) -> Result<Option<Request>, ()> {
         while self.may_vacuum && self.unsynced.is_empty() && self.now() >= self.log_restart_at {
-            match queue.try_recv() {
+            match queue.recv_timeout(VACUUM_QUIET) {
                 Ok(request) => return Ok(Some(request)),
-                Err(TryRecvError::Empty) => self.vacuum(),
-                Err(TryRecvError::Disconnected) => return Err(()),
+                Err(RecvTimeoutError::Timeout) => self.vacuum(),
+                Err(RecvTimeoutError::Disconnected) => return Err(()),
             }
         }
         let Some(since) = self.unsynced_since else {
