@@ -292,7 +292,7 @@ fn reboot(server: &mut Server) {
     for entry in fs::read_dir(runtime.join("intents")).unwrap() {
         let path = entry.unwrap().path();
         let record = fs::read_to_string(&path).unwrap();
-        assert!(record.contains(boot.trim()));
+        assert!(record.is_empty() || record.contains(boot.trim()));
         fs::write(&path, record.replace(boot.trim(), "a-boot-that-is-over")).unwrap();
     }
 }

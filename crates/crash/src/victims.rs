@@ -2,11 +2,16 @@
 //!
 //! In: the data directory and the server's process. Out: processes killed. Never: a process of anybody else.
 
-use std::{collections::BTreeSet, fs, path::Path};
+use std::{
+    collections::BTreeSet,
+    fs,
+    path::{Path, PathBuf},
+};
 
 use anyhow::Result;
 use piecework_runtime::linux::{
     directories::{CONTAINERS, Directories},
+    process::ProcessIdentity,
     records::{self, Claim},
 };
 use rand::{Rng, rngs::StdRng};
@@ -14,17 +19,26 @@ use rand::{Rng, rngs::StdRng};
 /// Kills each shim with this probability; the uids of the Pods whose containers are lost with them.
 pub fn kill_shims(data: &Path, probability: f64, random: &mut StdRng) -> Result<BTreeSet<String>> {
     let mut lost = BTreeSet::new();
-    let sandboxes = Directories::new(data.join("runtime")).sandboxes();
-    for sandbox in fs::read_dir(sandboxes).into_iter().flatten().flatten() {
-        for container in fs::read_dir(sandbox.path().join(CONTAINERS)).into_iter().flatten().flatten() {
-            // Gone, or not claimed yet: a moment like any other.
-            let Ok(Some(Claim::Shim(shim))) = records::read(&container.path().join(records::SHIM)) else { continue };
-            if random.random_bool(probability) && shim.signal(libc::SIGKILL)? {
-                lost.insert(sandbox.file_name().to_string_lossy().into_owned());
-            }
+    for (_, shim) in claims(data) {
+        // A shim serves one container after the other: which ones it has had is certain only while it stands still.
+        if random.random_bool(probability) && shim.signal(libc::SIGSTOP)? {
+            lost.extend(claims(data).filter(|(_, claimant)| *claimant == shim).map(|(pod, _)| pod));
+            shim.signal(libc::SIGKILL)?;
         }
     }
     Ok(lost)
+}
+
+/// For each container the uid of its Pod, and its shim.
+fn claims(data: &Path) -> impl Iterator<Item = (String, ProcessIdentity)> {
+    let entries = |directory: PathBuf| fs::read_dir(directory).into_iter().flatten().flatten();
+    entries(Directories::new(data.join("runtime")).sandboxes()).flat_map(move |sandbox| {
+        entries(sandbox.path().join(CONTAINERS)).filter_map(move |container| {
+            // Gone, or not claimed yet: a moment like any other.
+            let Ok(Some(Claim::Shim(shim))) = records::read(&container.path().join(records::SHIM)) else { return None };
+            Some((sandbox.file_name().to_string_lossy().into_owned(), shim))
+        })
+    })
 }
 
 /// Kills the process that shims are forked from; whether there was one.

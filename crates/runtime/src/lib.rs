@@ -1,5 +1,5 @@
-//! Sandboxes and containers. `trait Runtime` is the node agent's only way to processes: `linux` (a shim for each container), `cri` (another
-//! container runtime), `scripted` (tests).
+//! Sandboxes and containers. `trait Runtime` is the node agent's only way to processes: `linux` (each container under a shim), `cri`
+//! (another container runtime), `scripted` (tests).
 //!
 //! In: specifications with every value resolved (no Kubernetes objects). Out: states, exits, log files in the CRI format.
 //! Never: talks to the API server; forks a process that has threads.
@@ -8,6 +8,7 @@ mod attach_frames;
 mod clock;
 pub mod cri;
 mod error;
+mod excursion;
 pub mod forwarding;
 pub mod linux;
 pub mod mounts;

@@ -18,7 +18,7 @@ use std::{
 use nix::sched::{CloneFlags, setns};
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
 
-use crate::forwarding::AddressRange;
+use crate::{excursion, forwarding::AddressRange};
 
 /// How long a Pod may take to answer; callers have shorter times of their own.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(60);
@@ -57,15 +57,12 @@ pub(crate) fn on<T: Send>(work: impl FnOnce() -> io::Result<T> + Send) -> io::Re
     }
 }
 
-/// Does something in the network namespace behind this file, on a thread that ends there. Blocks.
+/// Does something in the network namespace behind this file. Blocks.
 pub(crate) fn within<T: Send>(namespace: &File, work: impl FnOnce() -> io::Result<T> + Send) -> io::Result<T> {
-    std::thread::scope(|scope| {
-        let there = scope.spawn(|| {
-            setns(namespace.as_fd(), CloneFlags::CLONE_NEWNET)?;
-            work()
-        });
-        there.join().unwrap_or_else(|_| Err(io::Error::other("the thread in another network namespace panicked")))
-    })
+    excursion::make(&["net"], || {
+        setns(namespace.as_fd(), CloneFlags::CLONE_NEWNET)?;
+        work()
+    })?
 }
 
 /// Listens on an address of the bridge.

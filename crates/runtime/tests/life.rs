@@ -8,7 +8,15 @@ mod support;
 use std::{fs, path::PathBuf, sync::Arc};
 
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
-use piecework_runtime::{ContainerSpec, ContainerState, Error, ExecSpec, Mount, Runtime, linux::LinuxRuntime};
+use piecework_runtime::{
+    ContainerSpec, ContainerState, Error, ExecSpec, Mount, Runtime, SandboxSpec,
+    linux::{
+        LinuxRuntime,
+        directories::Directories,
+        process::ProcessIdentity,
+        records::{self, Claim},
+    },
+};
 use support::{Node, exited, needs_root, options};
 
 #[tokio::test]
@@ -25,6 +33,62 @@ async fn exit_codes_and_output() {
     assert_eq!(lines, ["err", "out"]);
     let (exit, log) = node.shell("p", "orphan", "sleep 100000 & echo started").await;
     assert_eq!((exit.exit_code, log.as_str()), (0, "started\n"), "a child that keeps the pipe open holds nothing up");
+    node.finish(&["p"]).await;
+}
+
+/// The shim of a container, as its claim says.
+fn shim_of(node: &Node, spec: &ContainerSpec) -> ProcessIdentity {
+    let directory = Directories::new(node.root.join("runtime")).container(&spec.sandbox, &spec.id).unwrap();
+    let Some(Claim::Shim(shim)) = records::read(&directory.join(records::SHIM)).unwrap() else { panic!("{} has no shim", spec.id) };
+    shim
+}
+
+#[tokio::test]
+async fn a_shim_serves_again_and_is_then_no_longer_that_of_the_first() {
+    needs_root!();
+    let node = Node::new("shims");
+    node.sandbox("first", false).await;
+    node.sandbox("later", false).await;
+    node.runtime.create_sandbox(&SandboxSpec { share_processes: true, ..support::sandbox("shared", false) }).await.unwrap();
+    let mut earlier = Vec::new();
+    // A shim is free a moment after its container's end is told: sooner or later one is there for the next container.
+    let (later, shim) = loop {
+        assert!(earlier.len() < 20, "no shim has served again");
+        let first = node.container("first", &format!("c{}", earlier.len()), &["true"]);
+        assert_eq!(node.run(&first).await.0.exit_code, 0);
+        earlier.push(shim_of(&node, &first));
+        let shared = node.container("shared", &format!("c{}", earlier.len()), &["true"]);
+        assert_eq!(node.run(&shared).await.0.exit_code, 0);
+        assert!(!earlier.contains(&shim_of(&node, &shared)), "others see its first process, and would see what the shim remembers");
+        let later = node.container("later", &format!("c{}", earlier.len()), &["sleep", "100000"]);
+        node.runtime.start_container(&later).await.unwrap();
+        let shim = shim_of(&node, &later);
+        if earlier.contains(&shim) {
+            break (later, shim);
+        }
+    };
+    node.runtime.remove_sandbox("first").await.unwrap();
+    // Returns when the remains of the first are cleared away, which waits for its shims, and kills those that hang.
+    node.sandbox("first", false).await;
+    assert!(shim.open().unwrap().is_some());
+    node.runtime.signal_container(&later.id, 9).await.unwrap();
+    let exit = node.runtime.wait_container(&later.id).await.unwrap();
+    assert_eq!((exit.exit_code, exit.lost), (137, false), "{exit:?}");
+    node.finish(&["first", "later", "shared"]).await;
+}
+
+/// The shim stands still until its child has a program: nothing may keep the child from getting there, or from ending.
+#[tokio::test]
+async fn a_start_that_fails_holds_no_shim() {
+    needs_root!();
+    let node = Node::new("failed-starts");
+    node.sandbox("p", false).await;
+    let (exit, _) = node.run(&node.container("p", "wordy", &[&"é".repeat(100_000)])).await;
+    assert!(exit.start_error.as_ref().is_some_and(|why| why.starts_with("exec: \"éé")), "{exit:?}");
+    let mut cramped = node.container("p", "cramped", &["true"]);
+    cramped.resources.memory_limit_bytes = Some(8 << 10);
+    let (exit, _) = node.run(&cramped).await;
+    assert!(exit.exit_code != 0 && !exit.lost, "{exit:?}");
     node.finish(&["p"]).await;
 }
 
@@ -263,7 +327,13 @@ async fn earlier_runs_leave_no_root_and_in_the_end_nothing() {
     let list = node.runtime.list().await.unwrap();
     let known = &list[0].containers;
     assert!(known.len() < 20 && ["p-c-18", "p-c-19"].iter().all(|id| known.contains_key(*id)), "{:?}", known.keys());
-    assert_eq!(fs::read_dir(node.root.join("runtime/intents")).unwrap().count(), known.len());
+    assert_eq!(
+        fs::read_dir(node.root.join("runtime/intents"))
+            .unwrap()
+            .filter(|file| file.as_ref().unwrap().metadata().unwrap().len() > 0)
+            .count(),
+        known.len()
+    );
     // Another agent on the same root: what has ended needs none any more.
     let again = Node { root: node.root.clone(), runtime: LinuxRuntime::open(options(&node.root)).unwrap() };
     assert_eq!(roots(&again), 0);

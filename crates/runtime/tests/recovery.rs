@@ -291,7 +291,8 @@ async fn what_may_have_run_before_a_reboot_is_lost_and_not_run_again() {
     assert_eq!(node.run(&spec).await.0.exit_code, 0);
     // What a reboot leaves: the durable intent of a boot that is over.
     let intents = root.join("runtime/intents");
-    let names: Vec<_> = fs::read_dir(&intents).unwrap().map(|entry| entry.unwrap().file_name()).collect();
+    let written = fs::read_dir(&intents).unwrap().flatten().filter(|file| file.metadata().is_ok_and(|file| file.len() > 0));
+    let names: Vec<_> = written.map(|file| file.file_name()).collect();
     assert_eq!(names, ["p-second-0.json"], "the first one was forgotten with its sandbox");
     let text = fs::read_to_string(intents.join("p-second-0.json")).unwrap();
     let boot = fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap();
@@ -300,8 +301,11 @@ async fn what_may_have_run_before_a_reboot_is_lost_and_not_run_again() {
     node.runtime.close_empty().await.unwrap();
     fs::write(intents.join("p-second-0.json"), text.replace(boot.trim(), "another")).unwrap();
     fs::write(intents.join("torn.json"), &text[..text.len() / 2]).unwrap();
+    // A file that was to serve again, whose new name reached the disk before it was empty.
+    fs::write(intents.join("p-third-0.json"), text.replace(boot.trim(), "another").replace("p-second-0", "p-gone-0")).unwrap();
     let node = reopen(&root).await;
     let list = node.runtime.list().await.unwrap();
+    assert_eq!(Vec::from_iter(list[0].containers.keys()), ["p-second-0"]);
     assert!(support::exited(&list[0].containers["p-second-0"]).lost, "{list:?}");
     node.sandbox("p", true).await;
     assert!(support::exited(&node.runtime.start_container(&spec).await.unwrap()).lost);

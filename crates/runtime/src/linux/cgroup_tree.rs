@@ -289,7 +289,18 @@ pub fn remove(layout: &Layout, path: &str) -> Result<(), Error> {
 
 /// Removes a cgroup whose processes have ended; kills what has not, which takes a process that had the right to leave its namespace.
 pub fn discard(layout: &Layout, path: &str) -> Result<(), Error> {
-    let removed = layout.directories(path).iter().try_for_each(|directory| match fs::remove_dir(directory) {
+    discard_for(layout, path, |_| true)
+}
+
+/// The same for one that on v1 was made only for these controllers.
+pub fn discard_for(layout: &Layout, path: &str, made: impl Fn(&str) -> bool) -> Result<(), Error> {
+    let directories = match layout {
+        Layout::V1 { controllers } => {
+            controllers.keys().filter(|name| made(name)).filter_map(|name| layout.directory(name, path)).collect()
+        }
+        _ => layout.directories(path),
+    };
+    let removed = directories.iter().try_for_each(|directory| match fs::remove_dir(directory) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
         result => result,
     });

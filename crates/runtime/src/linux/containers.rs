@@ -7,7 +7,7 @@ use std::{
     cmp::Reverse,
     collections::BTreeMap,
     fs,
-    os::fd::OwnedFd,
+    os::unix::net::UnixStream,
     path::Path,
     sync::{Arc, MutexGuard, PoisonError},
     time::Duration,
@@ -77,15 +77,15 @@ impl Shared {
         Ok(status_of(&place, state))
     }
 
-    /// Makes the intent durable and starts a shim; the pipe on which it reports. Blocks.
-    fn hand_over(&self, place: &Place) -> Result<OwnedFd, Error> {
+    /// Makes the intent durable and starts a shim; the socket on which it reports. Blocks.
+    fn hand_over(&self, place: &Place) -> Result<UnixStream, Error> {
         // From here on the container counts as one that may have run, after a crash of the machine too.
-        live::make_durable(&self.directories, &place.intent)?;
-        self.spawner.container(&place.directory)
+        self.intents.make_durable(&place.intent)?;
+        self.spawner.container(place)
     }
 
     /// Waits for the first report of a shim: of the one that has `begun`, or else of a new one.
-    async fn launch(self: &Arc<Self>, place: &Place, mut begun: Option<Result<OwnedFd, Error>>) -> Result<(), Error> {
+    async fn launch(self: &Arc<Self>, place: &Place, mut begun: Option<Result<UnixStream, Error>>) -> Result<(), Error> {
         for _ in 0..LAUNCHES {
             let report = match begun.take() {
                 Some(report) => report?,
@@ -94,7 +94,7 @@ impl Shared {
                     super::blocking(move || shared.hand_over(&place)).await?
                 }
             };
-            let mut reports = launch::follow(report)?;
+            let mut reports = launch::follow(report, self.spawner.idle())?;
             match tokio::time::timeout(START_TIMEOUT, reports.changed()).await {
                 Ok(Ok(())) => {
                     self.reports().insert(place.intent.spec.id.clone(), reports);
@@ -183,7 +183,7 @@ impl Shared {
             if number >= RUNS_REMEMBERED
                 && let Ok(_alone) = lock.try_write()
             {
-                live::forget_one(&self.directories, &directory, &intent.spec.id)?;
+                live::forget_one(&self.intents, &directory, &intent.spec.id)?;
                 self.index().remove(&intent.spec.id);
                 remove_tree(&directory).context(|| format!("delete {}", directory.display()))?;
             }
@@ -318,7 +318,7 @@ fn ended_and_others(sandbox: &Path) -> Result<(Exits, Vec<Place>), Error> {
     Ok((ended, others))
 }
 
-/// Kills all containers below a sandbox's directory and returns their exits once their shims are gone. `own_cgroups`: no other sandbox
+/// Kills all containers below a sandbox's directory and returns their exits once their shims have left. `own_cgroups`: no other sandbox
 /// has cgroups of the same names.
 pub(super) fn end_all(machine: Machine<'_>, sandbox: &Path, own_cgroups: bool) -> Result<Exits, Error> {
     let (mut exits, others) = ended_and_others(sandbox)?;

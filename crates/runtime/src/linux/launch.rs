@@ -4,15 +4,21 @@
 //! Never: starts a second shim for a directory; decides that a container is lost while its shim may still be alive.
 
 use std::{
-    os::fd::{AsFd, OwnedFd},
+    os::{
+        fd::{AsFd, OwnedFd},
+        unix::net::UnixStream,
+    },
     path::{Path, PathBuf},
+    sync::Weak,
 };
 
-use tokio::{io::AsyncReadExt, net::unix::pipe};
+use tokio::io::AsyncReadExt;
 
 use super::{
+    attendance::{self, Shim},
     cgroup::Layout,
     cgroup_tree,
+    idle_shims::{self, IdleShims},
     process::{self, ProcessIdentity},
     records::{self, Claim, Intent, Running},
     roots,
@@ -27,14 +33,20 @@ const SHIM_WIND_UP_MS: u16 = 10_000;
 pub type Reports = tokio::sync::watch::Receiver<()>;
 
 /// Follows what a shim reports. The first report comes when its container runs or has failed to.
-pub fn follow(report: OwnedFd) -> Result<Reports, Error> {
-    let mut pipe = pipe::Receiver::from_owned_fd(report).context(|| "follow a shim".into())?;
+pub fn follow(shim: UnixStream, idle: Weak<IdleShims>) -> Result<Reports, Error> {
+    let mut shim = shim.set_nonblocking(true).and_then(|()| tokio::net::UnixStream::from_std(shim)).context(|| "follow a shim".into())?;
     let (sender, reports) = tokio::sync::watch::channel(());
     tokio::spawn(async move {
-        // One byte: a record was written. End of file: the last one was. Either way the records tell what.
-        let mut byte = [0];
-        while matches!(pipe.read(&mut byte).await, Ok(1)) {
-            sender.send_replace(());
+        loop {
+            match shim.read_u8().await {
+                Ok(idle_shims::FREE) => break,
+                // The records tell what.
+                Ok(_) => sender.send_replace(()),
+                Err(_) => return,
+            }
+        }
+        if let (Some(idle), Ok(shim)) = (idle.upgrade(), shim.into_std()) {
+            idle.keep(shim);
         }
     });
     Ok(reports)
@@ -122,7 +134,7 @@ impl Place {
     }
 
     /// Resolves when the container has ended and its record is durable. Without reports (another process started the shim) that is
-    /// when the shim has ended.
+    /// when the shim has left.
     pub async fn ended(&self, layout: &Layout, mut reports: Option<Reports>) -> Result<Exit, Error> {
         loop {
             if let Some(reports) = &mut reports {
@@ -134,8 +146,7 @@ impl Place {
                 Some(ContainerState::Running { .. }) => {}
                 None => return Err(Error::NotFound(self.intent.spec.id.clone())),
             }
-            let Some(Claim::Shim(shim)) = read(&self.directory, records::SHIM)? else { continue };
-            let Some(handle) = shim.open().context(|| "look for the shim".into())? else { continue };
+            let Some(handle) = departure(&self.directory)? else { continue };
             tokio::select! {
                 biased;
                 open = next(&mut reports) => if !open { reports = None },
@@ -165,7 +176,10 @@ impl Place {
     pub fn give_up_start(&self) -> Result<(), Error> {
         match read(&self.directory, records::SHIM)? {
             Some(Claim::Shim(shim)) => {
-                if let Some(handle) = shim.open().context(|| "look for the shim".into())? {
+                // One that has recorded an exit after all may have another container by now.
+                if self.exit()?.is_none()
+                    && let Some(handle) = shim.open().context(|| "look for the shim".into())?
+                {
                     process::send_signal(handle.as_fd(), libc::SIGKILL).context(|| "kill a shim that hangs".into())?;
                     process::wait_ended(handle.as_fd(), SHIM_WIND_UP_MS).context(|| "wait for a shim that hangs".into())?;
                 }
@@ -187,7 +201,7 @@ impl Place {
         Ok(())
     }
 
-    /// After its processes were killed: waits for the shim to record the exit and to end. Blocks.
+    /// After its processes were killed: waits for the shim to record the exit and to leave. Blocks.
     pub fn wind_up(&self, layout: &Layout) -> Result<Exit, Error> {
         // Mostly there is a shim; then nothing has to be written.
         if read::<Claim>(&self.directory, records::SHIM)?.is_none() {
@@ -219,18 +233,37 @@ pub fn recorded_exit(directory: &Path) -> Result<Option<Exit>, Error> {
     read(directory, records::EXIT)
 }
 
-/// Returns when the shim of a container without processes has ended. Blocks.
+/// Returns when the shim of a container without processes has left it. Blocks.
 pub fn see_off(directory: &Path) -> Result<(), Error> {
-    if let Some(Claim::Shim(shim)) = read(directory, records::SHIM)?
-        && let Some(handle) = shim.open().context(|| "look for the shim".into())?
+    let step = || format!("wait for the shim of {}", directory.display());
+    let Some(handle) = departure(directory)? else { return Ok(()) };
+    if !process::wait_ended(handle.as_fd(), SHIM_WIND_UP_MS).context(step)?
+        && let Some(shim) = claimant(directory)?
+        && !process::wait_ended(handle.as_fd(), 0).context(step)?
     {
-        let step = || format!("wait for the shim of {}", directory.display());
-        if !process::wait_ended(handle.as_fd(), SHIM_WIND_UP_MS).context(step)? {
-            process::send_signal(handle.as_fd(), libc::SIGKILL).context(step)?;
-            process::wait_ended(handle.as_fd(), SHIM_WIND_UP_MS).context(step)?;
-        }
+        process::send_signal(shim.as_fd(), libc::SIGKILL).context(step)?;
+        process::wait_ended(shim.as_fd(), SHIM_WIND_UP_MS).context(step)?;
     }
     Ok(())
+}
+
+/// For a container that was claimed or given up: what becomes readable when its shim has ended, or gone on to another one. `None`: it has,
+/// or there is none.
+fn departure(directory: &Path) -> Result<Option<OwnedFd>, Error> {
+    Ok(match attendance::look(directory).context(|| "look for the shim".into())? {
+        Shim::Attends(handle) => Some(handle),
+        Shim::Left if directory.join(records::EXIT).exists() => None,
+        // A shim that ends without an exit is still there for a moment, and its container is not lost before it is gone.
+        Shim::Left | Shim::Unknown => claimant(directory)?,
+    })
+}
+
+/// A pidfd of the shim that has claimed the container, if that lives.
+fn claimant(directory: &Path) -> Result<Option<OwnedFd>, Error> {
+    match read(directory, records::SHIM)? {
+        Some(Claim::Shim(shim)) => shim.open().context(|| "look for the shim".into()),
+        _ => Ok(None),
+    }
 }
 
 fn lose(directory: &Path, intent: &Intent, layout: &Layout) -> Result<Exit, Error> {

@@ -1,15 +1,13 @@
-//! The runtime's state of this boot: a filesystem in memory for everything that means nothing after a reboot, and what is durable beside
-//! it.
+//! The runtime's state of this boot: a filesystem in memory for everything that means nothing after a reboot.
 //!
-//! In: the root directory. Out: `live/` mounted, filled with what may have run before a reboot; one durable file for each intent.
+//! In: the root directory. Out: `live/` mounted, filled with what may have run before a reboot (`intent_files`).
 //! Never: needs more than a file's worth of disk for a container: making and deleting files is what short containers spent most of their
 //! time on (an ext4 without a journal looks at every file deleted within five seconds whenever it makes one).
 
 use std::{
-    fs::{self, File},
-    io::{self, Write},
+    fs, io,
     os::unix::fs::MetadataExt,
-    path::{Path, PathBuf},
+    path::Path,
     sync::{Mutex, PoisonError},
 };
 
@@ -18,7 +16,7 @@ use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use super::{
     containers::names,
     directories::{CONTAINERS, Directories},
-    process,
+    intent_files::IntentFiles,
     records::{self, Intent},
     roots,
 };
@@ -29,12 +27,12 @@ static COMING_AND_GOING: Mutex<()> = Mutex::new(());
 
 /// Finds the filesystem of an earlier process, or makes it if something may have run before a reboot: that is put back, for callers to
 /// learn that it is lost.
-pub fn open(directories: &Directories) -> Result<(), Error> {
+pub fn open(directories: &Directories, intents: &IntentFiles) -> Result<(), Error> {
     let _alone = COMING_AND_GOING.lock().unwrap_or_else(PoisonError::into_inner);
     for directory in [directories.live(), directories.intents(), directories.roots()] {
         fs::create_dir_all(&directory).context(|| format!("make {}", directory.display()))?;
     }
-    for intent in lost(directories)? {
+    for intent in intents.lost()? {
         mount_once(directories)?;
         restore(directories, &intent)?;
     }
@@ -48,8 +46,8 @@ pub fn make_directory(directories: &Directories, containers: &Path) -> Result<()
     fs::create_dir_all(containers).context(|| format!("make {}", containers.display()))
 }
 
-/// Takes the filesystem away if no sandbox is left.
-pub fn close_empty(directories: &Directories) -> Result<(), Error> {
+/// Takes the filesystem away, and the files that wait for intents, if no sandbox is left.
+pub fn close_empty(directories: &Directories, intents: &IntentFiles) -> Result<(), Error> {
     let _alone = COMING_AND_GOING.lock().unwrap_or_else(PoisonError::into_inner);
     let live = directories.live();
     let step = || format!("unmount {}", live.display());
@@ -57,6 +55,7 @@ pub fn close_empty(directories: &Directories) -> Result<(), Error> {
     if !live.exists() || !mounted(&live).context(step)? || used()? {
         return Ok(());
     }
+    intents.discard_spares();
     // Detached: a program that is being started has this one's open files for a moment, which would keep it busy. There is nothing in it.
     umount2(&live, MntFlags::MNT_DETACH).context(step)
 }
@@ -80,20 +79,6 @@ fn mounted(live: &Path) -> io::Result<bool> {
     Ok(fs::metadata(live)?.dev() != fs::metadata(above)?.dev())
 }
 
-/// Intents of earlier boots; unreadable ones were never durable and go.
-fn lost(directories: &Directories) -> Result<Vec<Intent>, Error> {
-    let mut lost = Vec::new();
-    for name in names(&directories.intents())? {
-        let file = directories.intents().join(&name);
-        match records::read::<Intent>(&file).context(|| format!("read {}", file.display()))? {
-            Some(intent) if intent.boot == process::boot_id() => {}
-            Some(intent) => lost.push(intent),
-            None => fs::remove_file(&file).context(|| format!("delete {}", file.display()))?,
-        }
-    }
-    Ok(lost)
-}
-
 fn restore(directories: &Directories, intent: &Intent) -> Result<(), Error> {
     let sandbox = directories.sandbox(&intent.spec.sandbox)?;
     let container = directories.container(&intent.spec.sandbox, &intent.spec.id)?;
@@ -107,23 +92,9 @@ fn restore(directories: &Directories, intent: &Intent) -> Result<(), Error> {
     records::write(&container.join(records::CONTAINER), intent, false).context(step)
 }
 
-fn file(directories: &Directories, id: &str) -> PathBuf {
-    directories.intents().join(format!("{id}.json"))
-}
-
-/// When this returns a crash of the machine does not make anybody start this container again.
-pub fn make_durable(directories: &Directories, intent: &Intent) -> Result<(), Error> {
-    let path = file(directories, &intent.spec.id);
-    let step = || format!("write {}", path.display());
-    let text = serde_json::to_vec(intent).map_err(io::Error::other).context(step)?;
-    let mut file = File::create(&path).context(step)?;
-    file.write_all(&text).and_then(|()| file.sync_all()).context(step)?;
-    records::sync_directory(&path).context(step)
-}
-
 /// The containers below a sandbox's directory need not be remembered any more; `free` takes their roots, and whether all of the sandbox
 /// were secluded.
-pub fn forget(directories: &Directories, sandbox: &Path, free: impl Fn(&Path, bool)) -> Result<(), Error> {
+pub fn forget(files: &IntentFiles, sandbox: &Path, free: impl Fn(&Path, bool)) -> Result<(), Error> {
     let containers = sandbox.join(CONTAINERS);
     let ids = names(&containers)?;
     let mut intents: Vec<Intent> = Vec::new();
@@ -133,7 +104,7 @@ pub fn forget(directories: &Directories, sandbox: &Path, free: impl Fn(&Path, bo
     }
     let secluded = intents.iter().all(|intent| roots::is_secluded(&intent.sandbox.spec, &intent.spec));
     for id in &ids {
-        forget_one(directories, &containers.join(id), id)?;
+        forget_one(files, &containers.join(id), id)?;
     }
     // Only now: another container may get it at once, and whoever finds a record takes the root that it names for this one's.
     intents.iter().for_each(|intent| free(&intent.root, secluded));
@@ -141,10 +112,12 @@ pub fn forget(directories: &Directories, sandbox: &Path, free: impl Fn(&Path, bo
 }
 
 /// Nothing says any more that the container of this directory may have run.
-pub fn forget_one(directories: &Directories, container: &Path, id: &str) -> Result<(), Error> {
-    for path in [file(directories, id), container.join(records::CONTAINER)] {
-        match fs::remove_file(&path) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error).context(|| format!("delete {}", path.display())),
+pub fn forget_one(files: &IntentFiles, container: &Path, id: &str) -> Result<(), Error> {
+    files.forget(id)?;
+    // The claim before all else that is left: its shim may have another container by now, and only the other files say so.
+    for record in [records::CONTAINER, records::SHIM].map(|name| container.join(name)) {
+        match fs::remove_file(&record) {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error).context(|| format!("delete {}", record.display())),
             _ => {}
         }
     }
@@ -186,11 +159,12 @@ mod tests {
         }
         let root = tempfile::tempdir().unwrap();
         let directories = Directories::new(fs::canonicalize(root.path()).unwrap());
-        open(&directories).unwrap();
+        let intents = IntentFiles::new(directories.intents());
+        open(&directories, &intents).unwrap();
         make_directory(&directories, &directories.containers("p").unwrap()).unwrap();
         let mounts = fs::read_to_string("/proc/self/mountinfo").unwrap();
         fs::remove_dir_all(directories.sandbox("p").unwrap()).unwrap();
-        close_empty(&directories).unwrap();
+        close_empty(&directories, &intents).unwrap();
         let live = directories.live();
         assert!(!mounted(&live).unwrap());
         let own = mounts.lines().find(|line| line.contains(live.to_str().unwrap())).unwrap();

@@ -4,6 +4,7 @@
 //! Never: keeps a fact only in memory; holds a lock while a container runs.
 
 mod attach;
+pub(crate) mod attendance;
 pub mod cgroup;
 mod cgroup_shared;
 pub mod cgroup_tree;
@@ -14,6 +15,8 @@ pub(crate) mod device_filter;
 pub(crate) mod dial;
 pub mod directories;
 mod exec;
+pub(crate) mod idle_shims;
+mod intent_files;
 mod launch;
 mod live;
 mod locks;
@@ -49,8 +52,8 @@ use std::{
 };
 
 use self::{
-    cgroup::Layout, cgroup_shared::SharedCgroup, directories::Directories, locks::Locks, network::Network, roots::Roots, sandbox::Machine,
-    spawner::Spawner, trash::Trash,
+    cgroup::Layout, cgroup_shared::SharedCgroup, directories::Directories, intent_files::IntentFiles, locks::Locks, network::Network,
+    roots::Roots, sandbox::Machine, spawner::Spawner, trash::Trash,
 };
 use crate::{
     ContainerSpec, ContainerStatus, Duplex, Error, ExecSpec, Exit, Process, Runtime, SandboxSpec, SandboxStatus, SandboxUsage,
@@ -78,6 +81,7 @@ pub struct LinuxRuntime {
 
 struct Shared {
     directories: Directories,
+    intents: IntentFiles,
     layout: Layout,
     shared_cgroup: SharedCgroup,
     network: Network,
@@ -107,16 +111,18 @@ impl LinuxRuntime {
         let directories = Directories::new(root);
         moved::settle(&directories, &layout)?;
         cgroup_tree::prepare(&layout, &directories.cgroup_root())?;
-        live::open(&directories)?;
+        let intents = IntentFiles::new(directories.intents());
+        live::open(&directories, &intents)?;
         base_layer(&directories.base())?;
         fs::create_dir_all(directories.mount_point()).context(step)?;
         let spawner = Spawner::new(&options, directories.root());
         // While the rest is looked at; the first container finds it ready.
         spawner.start()?;
         let roots = Arc::<Roots>::default();
-        let network = recovery::recover(&directories, &layout, &spawner, &roots)?;
+        let network = recovery::recover(&directories, &intents, &layout, &spawner, &roots)?;
         let shared = Shared {
             directories,
+            intents,
             layout,
             shared_cgroup: SharedCgroup::default(),
             network,
@@ -147,7 +153,7 @@ impl LinuxRuntime {
             shared.shared_cgroup.forget();
             recovery::close_empty(shared.machine())?;
             shared.spawner.stop();
-            live::close_empty(&shared.directories)
+            live::close_empty(&shared.directories, &shared.intents)
         })
         .await
     }
@@ -157,6 +163,7 @@ impl Shared {
     fn machine(&self) -> Machine<'_> {
         Machine {
             directories: &self.directories,
+            intents: &self.intents,
             layout: &self.layout,
             network: &self.network,
             spawner: &self.spawner,

@@ -1,9 +1,9 @@
-//! A sandbox's network, ipc and uts namespaces: made on a thread of their own, kept by bind mounts.
+//! A sandbox's network, ipc and uts namespaces: made on an `excursion`, kept by bind mounts.
 //!
 //! In: a hostname and what to set up inside, perhaps a network namespace that another sandbox has had. Out: files that pin the namespaces,
 //! for containers to join.
-//! Never: changes a namespace of the agent (the thread ends with its own); keeps a process: a pinned namespace costs no memory, has nothing
-//! that can be killed, and is still there after the agent is gone. Its price is up to three lines in the host's mount table.
+//! Never: changes a namespace of the agent; keeps a process: a pinned namespace costs no memory, has nothing that can be killed, and is
+//! still there after the agent is gone. Its price is up to three lines in the host's mount table.
 
 use std::{
     fs::{self, File},
@@ -18,7 +18,7 @@ use nix::{
     sys::statfs::{FsType, statfs},
 };
 
-use crate::{Error, SandboxSpec, error::Context as _};
+use crate::{Error, SandboxSpec, error::Context as _, excursion};
 
 const NETWORK: &str = "net";
 const IPC: &str = "ipc";
@@ -84,29 +84,27 @@ impl Pins {
         enter: impl FnOnce() -> Option<T> + Send,
         inside: impl FnOnce(bool) -> Result<(), Error> + Send,
     ) -> Result<Option<T>, Error> {
-        std::thread::scope(|scope| {
-            let work = scope.spawn(|| {
-                let entered = enter();
-                let is_there = |kind: &str| kind == NETWORK && entered.is_some();
-                let mut flags = CloneFlags::CLONE_NEWUTS;
-                for (kind, flag) in [(IPC, CloneFlags::CLONE_NEWIPC), (NETWORK, CloneFlags::CLONE_NEWNET)] {
-                    if self.kinds.contains(&kind) && !is_there(kind) {
-                        flags |= flag;
-                    }
+        let work = || {
+            let entered = enter();
+            let is_there = |kind: &str| kind == NETWORK && entered.is_some();
+            let mut flags = CloneFlags::CLONE_NEWUTS;
+            for (kind, flag) in [(IPC, CloneFlags::CLONE_NEWIPC), (NETWORK, CloneFlags::CLONE_NEWNET)] {
+                if self.kinds.contains(&kind) && !is_there(kind) {
+                    flags |= flag;
                 }
-                unshare(flags).context(|| "make namespaces".into())?;
-                nix::unistd::sethostname(hostname).context(|| format!("set hostname {hostname:?}"))?;
-                for (kind, path) in self.paths() {
-                    File::create(&path).context(|| format!("make {}", path.display()))?;
-                    let own = format!("/proc/thread-self/ns/{kind}");
-                    mount(Some(own.as_str()), &path, None::<&str>, MsFlags::MS_BIND, None::<&str>)
-                        .context(|| format!("pin namespace {}", path.display()))?;
-                }
-                inside(entered.is_some())?;
-                Ok(entered)
-            });
-            work.join().unwrap_or_else(|_| Err(Error::Failed("the thread that makes namespaces panicked".into())))
-        })
+            }
+            unshare(flags).context(|| "make namespaces".into())?;
+            nix::unistd::sethostname(hostname).context(|| format!("set hostname {hostname:?}"))?;
+            for (kind, path) in self.paths() {
+                File::create(&path).context(|| format!("make {}", path.display()))?;
+                let own = format!("/proc/thread-self/ns/{kind}");
+                mount(Some(own.as_str()), &path, None::<&str>, MsFlags::MS_BIND, None::<&str>)
+                    .context(|| format!("pin namespace {}", path.display()))?;
+            }
+            inside(entered.is_some())?;
+            Ok(entered)
+        };
+        excursion::make(&self.kinds, work).context(|| "make namespaces".into())?
     }
 
     /// Lets go of the namespaces; the kernel removes them with their last process.

@@ -76,7 +76,7 @@ pub fn pidfd_open(pid: i32) -> io::Result<OwnedFd> {
     }
 }
 
-/// Resolves when the process behind the pidfd has ended.
+/// Resolves when the process behind the pidfd has ended; the same for whoever has the other end of a pipe or socket, and says nothing.
 pub async fn ended(pidfd: OwnedFd) -> io::Result<()> {
     // SAFETY: the owned descriptor is moved in and stays open, and the same, until the registration is dropped.
     let pidfd = unsafe { AsyncFd::register_with_interest(pidfd, Interest::READABLE) }?;

@@ -25,6 +25,8 @@ pub const SHIM: &str = "shim.json";
 pub const RUNNING: &str = "running.json";
 /// How it ended; written by the shim, or by the agent when the shim is gone. Not synced: a crash of the machine makes it a lost container.
 pub const EXIT: &str = "exit.json";
+/// A named pipe that the shim holds open while it attends to this container (`attendance`).
+pub const ATTENDANCE: &str = "attendance";
 /// The socket on which a running container's shim takes clients.
 const ATTACH: &str = "attach";
 /// The sandbox's specification and address.
@@ -65,6 +67,11 @@ pub struct Intent {
 }
 
 impl Intent {
+    /// Whether it begins in a process namespace of its own, where nobody of any container sees it.
+    pub fn has_own_processes(&self) -> bool {
+        !self.sandbox.spec.host_pid && !self.shares_processes()
+    }
+
     /// Whether processes of other containers are in its process namespace.
     pub fn shares_processes(&self) -> bool {
         self.sandbox.spec.share_processes || self.spec.sees_processes_of.is_some()

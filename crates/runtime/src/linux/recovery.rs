@@ -10,6 +10,7 @@ use super::{
     cgroup_tree, cni,
     containers::{self, names},
     directories::{CGROUP_TOP, Directories},
+    intent_files::IntentFiles,
     live,
     namespaces::Pins,
     network::Network,
@@ -24,7 +25,13 @@ use crate::Error;
 const EARLIER_SHARED: &str = ".shared";
 
 /// Called when the runtime is opened, before anything else runs in this process.
-pub fn recover(directories: &Directories, layout: &Layout, spawner: &Spawner, roots: &Arc<Roots>) -> Result<Network, Error> {
+pub fn recover(
+    directories: &Directories,
+    intents: &IntentFiles,
+    layout: &Layout,
+    spawner: &Spawner,
+    roots: &Arc<Roots>,
+) -> Result<Network, Error> {
     let mut addresses = BTreeSet::new();
     let mut unfinished = BTreeSet::new();
     let mut kept = BTreeSet::new();
@@ -53,7 +60,7 @@ pub fn recover(directories: &Directories, layout: &Layout, spawner: &Spawner, ro
         }
     }
     let network = Network::new(directories.clone(), addresses)?;
-    let machine = Machine { directories, layout, network: &network, spawner, cni: None, roots };
+    let machine = Machine { directories, intents, layout, network: &network, spawner, cni: None, roots };
     for id in unfinished {
         // The creation did not get as far as its record, or the removal not to its end.
         tracing::info!(sandbox = id, "removing an unfinished sandbox");

@@ -15,6 +15,7 @@ use super::{
     cgroup::Layout,
     cgroup_tree, cni,
     directories::Directories,
+    intent_files::IntentFiles,
     live,
     namespaces::Pins,
     network::{HostNetlink, Link, Network, Spare},
@@ -43,6 +44,7 @@ const HOST_NETWORK_HOSTS: &str = "# Kubernetes-managed hosts file (host network)
 #[derive(Clone, Copy)]
 pub struct Machine<'a> {
     pub directories: &'a Directories,
+    pub intents: &'a IntentFiles,
     pub layout: &'a Layout,
     pub network: &'a Network,
     pub spawner: &'a Spawner,
@@ -196,7 +198,7 @@ pub fn tear_down(machine: Machine<'_>, id: &str, directory: &Path, address: Opti
 pub fn discard(machine: Machine<'_>, directory: &Path, address: Option<Ipv4Addr>, spare: Option<Spare>) -> Result<(), Error> {
     Pins::all(directory).release()?;
     shared_memory::release(directory)?;
-    live::forget(machine.directories, directory, |root, secluded| machine.roots.give_back(root, secluded))?;
+    live::forget(machine.intents, directory, |root, secluded| machine.roots.give_back(root, secluded))?;
     let record = directory.join(records::SANDBOX);
     match fs::remove_file(&record) {
         Err(error) if error.kind() != std::io::ErrorKind::NotFound => return Err(error).context(|| format!("delete {}", record.display())),

@@ -1,6 +1,6 @@
 //! The agent's end of the process that shims are forked from (`shim::spawner`).
 //!
-//! In: directories of containers whose intent is durable. Out: one shim for each, and the pipe on which it reports.
+//! In: directories of containers whose intent is durable. Out: a shim for each, new or idle, and the socket on which it reports.
 //! Never: keeps a fact that its end would lose; a spawner that has ended is started again with the next request.
 
 use std::{
@@ -8,16 +8,16 @@ use std::{
     io::{self, IoSlice},
     os::{
         fd::{AsFd, AsRawFd, OwnedFd},
-        unix::ffi::OsStrExt,
+        unix::{ffi::OsStrExt, net::UnixStream},
     },
     path::{Path, PathBuf},
     process::{Child, Command},
-    sync::{Mutex, PoisonError},
+    sync::{Arc, Mutex, PoisonError, Weak},
 };
 
 use nix::sys::socket::{AddressFamily, ControlMessage, MsgFlags, SockFlag, SockType, sendmsg, socketpair};
 
-use super::LinuxOptions;
+use super::{LinuxOptions, idle_shims::IdleShims, launch::Place};
 use crate::{Error, error::Context as _};
 
 /// First byte of a request: a container's directory follows.
@@ -39,6 +39,7 @@ pub struct Spawner {
     arguments: Vec<String>,
     log: PathBuf,
     process: Mutex<Option<Process>>,
+    idle: Arc<IdleShims>,
 }
 
 struct Process {
@@ -49,7 +50,13 @@ struct Process {
 impl Spawner {
     /// `root` is the runtime's root directory.
     pub fn new(options: &LinuxOptions, root: &Path) -> Self {
-        Spawner { program: options.shim.clone(), arguments: options.shim_args.clone(), log: root.join(LOG), process: Mutex::default() }
+        Spawner {
+            program: options.shim.clone(),
+            arguments: options.shim_args.clone(),
+            log: root.join(LOG),
+            process: Mutex::default(),
+            idle: Arc::default(),
+        }
     }
 
     /// Starts the process if it does not run. Blocks.
@@ -61,25 +68,33 @@ impl Spawner {
         Ok(())
     }
 
-    /// Starts a shim for the container of this directory; the pipe on which it reports. Blocks.
-    pub fn container(&self, directory: &Path) -> Result<OwnedFd, Error> {
-        self.request(&[&[CONTAINER], directory.as_os_str().as_bytes()].concat())
+    /// Gives a container to a shim that is free, or starts one; the socket on which it reports. Blocks.
+    pub fn container(&self, place: &Place) -> Result<UnixStream, Error> {
+        if place.intent.has_own_processes()
+            && let Some(shim) = self.idle.employ(&place.directory)
+        {
+            return Ok(shim);
+        }
+        let (ours, theirs) = UnixStream::pair().context(|| "make a socket".into())?;
+        self.hand_over(&[&[CONTAINER], place.directory.as_os_str().as_bytes()].concat(), &theirs.into())?;
+        Ok(ours)
+    }
+
+    /// Where shims go that say that they are free.
+    pub fn idle(&self) -> Weak<IdleShims> {
+        Arc::downgrade(&self.idle)
     }
 
     /// Starts the process that holds a sandbox's process namespace, in `cgroup`; the pipe on which it is told that there is one. Blocks.
     pub fn pause(&self, directory: &Path, cgroup: &str) -> Result<OwnedFd, Error> {
-        self.request(&[&[PAUSE], directory.as_os_str().as_bytes(), &[0], cgroup.as_bytes()].concat())
+        let (reports, report) = nix::unistd::pipe2(nix::fcntl::OFlag::O_CLOEXEC).context(|| "make a pipe".into())?;
+        self.hand_over(&[&[PAUSE], directory.as_os_str().as_bytes(), &[0], cgroup.as_bytes()].concat(), &report)?;
+        Ok(reports)
     }
 
     /// Starts a shim that puts a program beside the container of this directory and talks over `socket`. Blocks.
     pub fn exec(&self, directory: &Path, socket: &OwnedFd) -> Result<(), Error> {
         self.hand_over(&[&[EXEC], directory.as_os_str().as_bytes()].concat(), socket)
-    }
-
-    fn request(&self, request: &[u8]) -> Result<OwnedFd, Error> {
-        let (reports, report) = nix::unistd::pipe2(nix::fcntl::OFlag::O_CLOEXEC).context(|| "make a pipe".into())?;
-        self.hand_over(request, &report)?;
-        Ok(reports)
     }
 
     fn hand_over(&self, request: &[u8], descriptor: &OwnedFd) -> Result<(), Error> {
@@ -119,8 +134,9 @@ impl Spawner {
         Ok(Process { child, socket })
     }
 
-    /// Ends the process; shims stay. Blocks for a moment.
+    /// Ends the process; shims stay if they have a container. Blocks for a moment.
     pub fn stop(&self) {
+        self.idle.dismiss();
         if let Some(process) = self.process.lock().unwrap_or_else(PoisonError::into_inner).take() {
             process.end();
         }

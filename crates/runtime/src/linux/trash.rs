@@ -89,7 +89,7 @@ impl Shared {
             drop(state);
             self.trash.cleared.notify_all();
             let Some(remains) = next else {
-                if let Err(error) = live::close_empty(&self.directories) {
+                if let Err(error) = live::close_empty(&self.directories, &self.intents) {
                     tracing::warn!(%error, "the runtime's filesystem in memory stays until the next start");
                 }
                 return;

@@ -20,7 +20,7 @@ use crate::Error;
 /// `PATH` of a container whose image and Pod set none (the usual default of container runtimes).
 pub const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 /// Longest start error kept, in bytes.
-const MAX_REPORT_BYTES: u64 = 4096;
+const MAX_REPORT_BYTES: usize = 4096;
 
 /// The shim's end of the pipe on which the container's init says why it cannot run.
 pub struct Report(OwnedFd);
@@ -34,11 +34,10 @@ impl Report {
 
     /// Blocks until the program runs or has been refused.
     pub fn wait(self) -> Result<(), Error> {
-        let mut text = String::new();
-        let read = File::from(self.0).take(MAX_REPORT_BYTES).read_to_string(&mut text);
-        match read {
-            Ok(_) if text.is_empty() => Ok(()),
-            Ok(_) => Err(Error::Failed(text)),
+        let mut text = Vec::new();
+        match File::from(self.0).take(MAX_REPORT_BYTES as u64).read_to_end(&mut text) {
+            Ok(0) => Ok(()),
+            Ok(_) => Err(Error::Failed(String::from_utf8_lossy(&text).into_owned())),
             Err(error) => Err(Error::Failed(format!("read the start report: {error}"))),
         }
     }
@@ -48,7 +47,8 @@ impl Report {
 pub fn report(fd: RawFd, text: &str) {
     // SAFETY: the descriptor stays open in this process for as long as it lives, and `ManuallyDrop` keeps it so.
     let mut file = ManuallyDrop::new(unsafe { File::from_raw_fd(fd) });
-    let _ = file.write_all(text.as_bytes());
+    // No more than a pipe takes at once: a parent that has lent its memory reads only afterwards.
+    let _ = file.write_all(&text.as_bytes()[..text.len().min(MAX_REPORT_BYTES)]);
 }
 
 /// The file to execute for `program`.

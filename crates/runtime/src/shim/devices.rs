@@ -6,7 +6,7 @@
 use std::{
     fs, io,
     os::{
-        fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd},
+        fd::{AsFd, OwnedFd},
         unix::fs::{DirBuilderExt, FileTypeExt, MetadataExt, symlink},
     },
     path::{Path, PathBuf},
@@ -140,11 +140,6 @@ fn make_all(nodes: &[Node]) -> io::Result<()> {
         std::os::unix::fs::chown(&path, Some(node.uid), Some(node.gid))?;
     }
     Ok(())
-}
-
-/// Gives the open output to the container's user: opening `/dev/stdout` checks the pipe's owner.
-pub fn give_output(fd: BorrowedFd<'_>, uid: u32) -> io::Result<()> {
-    Ok(nix::unistd::fchown(fd.as_raw_fd(), Some(nix::unistd::Uid::from_raw(uid)), None)?)
 }
 
 #[cfg(test)]

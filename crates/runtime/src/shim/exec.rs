@@ -4,12 +4,11 @@
 //! Never: enters the container's mount namespace itself (its child does); a program with more rights than the container's own.
 
 use std::{
-    fs, io,
+    fs,
     os::{
-        fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd},
+        fd::{AsFd, BorrowedFd, OwnedFd},
         unix::net::UnixStream,
     },
-    panic::AssertUnwindSafe,
     path::Path,
 };
 
@@ -24,12 +23,13 @@ use nix::{
 };
 
 use super::{
-    command::{self, Report},
+    child::{Child, Memory},
     control::{self, Reply},
     init,
-    kernel::{self, Cloned},
     program::Program,
-    run, standard_streams, terminal,
+    run,
+    standard_streams::Installed,
+    terminal,
 };
 use crate::{
     Error, ExecSpec,
@@ -40,9 +40,6 @@ use crate::{
         records::{self, Intent, Running},
     },
 };
-
-/// Exit code of a child that has reported why there is no program.
-const FAILED: i32 = 127;
 
 /// Runs one program in the container of `directory`; the exit code of the shim process.
 pub fn run(directory: &Path, control: UnixStream) -> u8 {
@@ -101,25 +98,11 @@ fn start(directory: &Path, control: &UnixStream) -> Result<Started, Error> {
     // From now on children are born in the container's process namespace; this process stays where it is.
     setns(plan.container.as_fd(), CloneFlags::CLONE_NEWPID).context(|| "join the container's processes".into())?;
     let cgroup = cgroup_tree::birthplace(plan.layout, |controller| plan.cgroup(controller))?;
-    let (report, report_end) = Report::pair().context(|| "make a pipe".into())?;
-    let cloned = kernel::clone3(0, cgroup.as_ref().map(|file| file.as_fd())).context(|| "fork".into())?;
-    let (child, handle) = match cloned {
-        Cloned::Child => {
-            drop(report);
-            let work = || inside(&plan, &streams, control, report_end.as_fd());
-            let why = std::panic::catch_unwind(AssertUnwindSafe(work)).unwrap_or_else(|_| "the shim's child panicked".into());
-            command::report(report_end.as_raw_fd(), &why);
-            // SAFETY: ends the process without running what was registered by the process that it was cloned from.
-            unsafe { libc::_exit(FAILED) }
-        }
-        Cloned::Parent { pid, pidfd } => (Pid::from_raw(pid), pidfd),
-    };
+    let work = |report: BorrowedFd<'_>| inside(&plan, &streams, control, report);
+    let Child { pid, handle } = Child::start(0, cgroup.as_ref().map(|file| file.as_fd()), Memory::Copied, work)?;
     // The program's ends are the program's alone.
-    drop((streams, report_end));
-    report.wait().inspect_err(|_| {
-        wait(child);
-    })?;
-    Ok(Started { child, handle, ends_with_caller: request.ends_with_caller })
+    drop(streams);
+    Ok(Started { child: Pid::from_raw(pid), handle, ends_with_caller: request.ends_with_caller })
 }
 
 fn plan(directory: &Path, request: &ExecSpec) -> Result<Plan, Error> {
@@ -149,29 +132,12 @@ fn plan(directory: &Path, request: &ExecSpec) -> Result<Plan, Error> {
 
 /// The child: into the container, and into its program. Returns only the reason why not.
 fn inside(plan: &Plan, streams: &[OwnedFd], control: &UnixStream, report: BorrowedFd<'_>) -> String {
-    let entered = enter(plan).and_then(|()| {
-        if plan.tty {
-            let (ours, theirs) = terminal::open_controlling()?;
-            control::send_descriptors(control.as_raw_fd(), &[ours.as_raw_fd()]).context(|| "hand over the terminal".into())?;
-            for fd in 0..3 {
-                run::replace(&theirs, fd).context(|| "connect the terminal".into())?;
-            }
-            return Ok(vec![theirs]);
-        }
-        let step = || "connect the streams".into();
-        let [rest @ .., stdout, stderr] = streams else { return Err(Error::Failed("the agent handed over too few streams".into())) };
-        match rest {
-            [stdin, ..] => run::replace(stdin, 0).context(step)?,
-            [] => run::replace(&standard_streams::nothing_to_read().context(step)?, 0).context(step)?,
-        }
-        run::replace(stdout, 1).context(step)?;
-        run::replace(stderr, 2).context(step)?;
-        streams.iter().map(OwnedFd::try_clone).collect::<io::Result<_>>().context(step)
+    let installed = enter(plan).and_then(|()| match streams {
+        _ if plan.tty => Installed::terminal(control),
+        [rest @ .., stdout, stderr] => Installed::pipes(rest.first(), stdout, stderr),
+        _ => Err(Error::Failed("the agent handed over too few streams".into())),
     });
-    match entered {
-        Err(error) => error.to_string(),
-        Ok(outputs) => plan.program.execute(outputs, report),
-    }
+    installed.map_or_else(|error| error.to_string(), |streams| plan.program.execute(streams, report))
 }
 
 fn enter(plan: &Plan) -> Result<(), Error> {

@@ -6,8 +6,7 @@
 use std::{
     fs::{self, File},
     io,
-    os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd},
-    panic::AssertUnwindSafe,
+    os::fd::{BorrowedFd, OwnedFd},
 };
 
 use nix::{
@@ -16,15 +15,20 @@ use nix::{
     sys::stat::Mode,
 };
 
-use super::{command, program::Program, root::Root, standard_streams::Far};
+use super::{
+    child::Memory,
+    program::Program,
+    root::Root,
+    standard_streams::{Far, Installed},
+};
 use crate::{
     Error,
     error::Context as _,
     linux::{cgroup::Layout, cgroup_tree, records::Intent},
 };
 
-/// Exit code of a first process that has reported why there is no program.
-const FAILED: i32 = 127;
+/// A memory limit that is enough for what the kernel makes before a program runs, in bytes.
+const START_MEMORY_BYTES: i64 = 8 << 20;
 
 /// What the first process is made of.
 pub struct Init<'a> {
@@ -65,18 +69,18 @@ pub fn clone_flags(intent: &Intent) -> Result<u64, Error> {
     Ok(new)
 }
 
-impl Init<'_> {
-    /// Called in the new process; ends it. `report` closes when the program runs.
-    pub fn run(self, report: OwnedFd) -> ! {
-        let failed = std::panic::catch_unwind(AssertUnwindSafe(|| self.become_program(report.as_fd())));
-        command::report(report.as_raw_fd(), &failed.unwrap_or_else(|_| "the container's first process panicked".into()));
-        // SAFETY: ends the process without running what was registered by the process that it was cloned from.
-        unsafe { libc::_exit(FAILED) }
-    }
+/// Nobody of a container may come near a first process that has the shim's memory, and the kernel does not end one for lack of memory.
+pub fn memory(intent: &Intent) -> Memory {
+    let limits = [&intent.spec.resources, &intent.sandbox.spec.resources].map(|resources| resources.memory_limit_bytes);
+    let has_room = limits.into_iter().flatten().all(|limit| limit <= 0 || limit >= START_MEMORY_BYTES);
+    if intent.has_own_processes() && has_room { Memory::Borrowed } else { Memory::Copied }
+}
 
-    fn become_program(self, report: BorrowedFd<'_>) -> String {
+impl Init<'_> {
+    /// In the new process: see `Child::start`.
+    pub fn become_program(&self, report: BorrowedFd<'_>) -> String {
         let Init { intent, layout, root, program, namespaces, streams } = self;
-        let enter = || -> Result<Vec<OwnedFd>, Error> {
+        let enter = || -> Result<Installed, Error> {
             let _ = nix::unistd::setsid();
             nix::sys::stat::umask(Mode::from_bits_truncate(0o022));
             set_oom_score(intent.spec.resources.oom_score_adj)?;
@@ -89,10 +93,7 @@ impl Init<'_> {
             root.enter(intent)?;
             streams.install()
         };
-        match enter() {
-            Err(error) => error.to_string(),
-            Ok(ends) => program.execute(ends, report),
-        }
+        enter().map_or_else(|error| error.to_string(), |streams| program.execute(streams, report))
     }
 }
 

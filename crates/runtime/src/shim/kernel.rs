@@ -1,4 +1,4 @@
-//! System calls that libc and nix do not wrap: processes made into namespaces and cgroups, mounts as file descriptors.
+//! System calls that libc and nix do not wrap: mounts as file descriptors above all.
 //!
 //! In: plain values. Out: owned descriptors, errors of the kernel. Never: a decision; more than one call.
 
@@ -14,39 +14,6 @@ use std::{
 
 /// `MOUNT_ATTR_…`
 pub type Attributes = u64;
-
-/// As in the kernel; libc's constant has too few bits.
-const CLONE_INTO_CGROUP: u64 = 1 << 33;
-
-/// Where `clone3` has returned.
-pub enum Cloned {
-    Child,
-    Parent { pid: i32, pidfd: OwnedFd },
-}
-
-/// Forks into new namespaces (`flags`) and, on cgroup v2, into a cgroup (an open directory). The caller has one thread.
-pub fn clone3(flags: u64, cgroup: Option<BorrowedFd<'_>>) -> io::Result<Cloned> {
-    let mut pidfd: libc::c_int = -1;
-    // SAFETY: an all-zero structure is a valid one.
-    let mut arguments: libc::clone_args = unsafe { std::mem::zeroed() };
-    arguments.flags = flags | libc::CLONE_PIDFD as u64;
-    arguments.pidfd = &raw mut pidfd as u64;
-    arguments.exit_signal = libc::SIGCHLD as u64;
-    if let Some(cgroup) = cgroup {
-        arguments.flags |= CLONE_INTO_CGROUP;
-        arguments.cgroup = cgroup.as_raw_fd() as u64;
-    }
-    // SAFETY: without CLONE_VM the child has its own memory, as after fork; there is one thread, so no lock is held by another. The kernel
-    // reads the structure and writes one descriptor.
-    match unsafe { libc::syscall(libc::SYS_clone3, &raw const arguments, size_of::<libc::clone_args>()) } {
-        0 => Ok(Cloned::Child),
-        pid if pid > 0 => {
-            // SAFETY: the kernel has just made this descriptor, nobody else owns it.
-            Ok(Cloned::Parent { pid: pid as i32, pidfd: unsafe { OwnedFd::from_raw_fd(pidfd) } })
-        }
-        _ => Err(io::Error::last_os_error()),
-    }
-}
 
 /// A copy of the mounts at `path` below `directory` (with all below them if `recursive`) that is attached nowhere. An empty path:
 /// `directory` itself.

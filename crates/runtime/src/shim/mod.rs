@@ -1,5 +1,5 @@
-//! The hidden `shim` command of the binary: one process per container that outlives the agent, and one per program executed beside it,
-//! forked from one spawner.
+//! The hidden `shim` command of the binary: a process for each running container that outlives the agent, and one per program executed in
+//! it, forked from one spawner.
 //!
 //! In: a container directory with its intent. Out: the running container, its log, `running.json`, `exit.json`.
 //! Never: starts a thread (every process here forks, and what forks beside threads deadlocks); returns into the normal program; ends
@@ -11,6 +11,7 @@
 
 mod attachment;
 mod capabilities;
+mod child;
 mod command;
 pub(crate) mod confinement;
 pub(crate) mod control;
@@ -28,6 +29,7 @@ mod scratch;
 mod seccomp;
 mod seccomp_profile;
 mod seccomp_table;
+mod signals;
 mod spawner;
 mod standard_streams;
 pub(crate) mod sub_path;
@@ -48,16 +50,19 @@ pub fn dispatch(arguments: &[OsString]) -> Option<u8> {
     if arguments.next()? != COMMAND {
         return None;
     }
-    // The spawner has it from its beginning, because it executes itself once more. With large pages every shim would clear and hold 2 MiB
-    // for its first few bytes. Containers may have them (`program`).
-    let _ = nix::sys::prctl::set_thp_disable(true);
+    // The spawner has it from its beginning, because it executes itself once more.
+    without_large_pages();
     let kind = arguments.next();
     let directory = arguments.next();
     match (kind.and_then(|kind| kind.to_str()), directory, arguments.next()) {
         (Some("spawner"), option, None) => Some(spawner::serve(option.map(OsString::as_os_str))),
         // By hand, to look at one container's start.
         (Some("container"), Some(directory), None) => Some(match run::standard_report() {
-            Ok(report) => run::container(&PathBuf::from(directory), report),
+            Ok(report) => {
+                signals::ignore_only_the_usual();
+                signals::hear_of_children();
+                run::container(&PathBuf::from(directory), &report)
+            }
             Err(_) => 1,
         }),
         _ => {
@@ -65,6 +70,11 @@ pub fn dispatch(arguments: &[OsString]) -> Option<u8> {
             Some(2)
         }
     }
+}
+
+/// With them every shim would clear and hold 2 MiB for its first few bytes. Containers may have them (`program`).
+fn without_large_pages() {
+    let _ = nix::sys::prctl::set_thp_disable(true);
 }
 
 /// A line on standard error. That is a file on the node's disk, which may be full, and `eprintln` would end the shim then, and the

@@ -3,7 +3,12 @@
 //! In: the sandbox's directory and cgroup. Out: `processes.json` with its identity. It ends with the sandbox's cgroup.
 //! Never: has a right, a file or a descriptor that a container could take over through it.
 
-use std::{fs::File, io::Write, path::Path};
+use std::{
+    fs::File,
+    io::Write,
+    os::fd::{AsFd, BorrowedFd},
+    path::Path,
+};
 
 use nix::{
     mount::{MsFlags, mount},
@@ -13,7 +18,8 @@ use nix::{
 
 use super::{
     capabilities,
-    kernel::{self, Cloned, Mounted},
+    child::{Child, Memory},
+    kernel::{self, Mounted},
     run,
 };
 use crate::{
@@ -46,33 +52,21 @@ fn make(directory: &Path, cgroup: &str) -> Result<(), Error> {
     let own = |controller: &str| (!layout.is_shared(controller)).then_some(cgroup);
     let home = cgroup_tree::birthplace(layout, own)?;
     let flags = (libc::CLONE_NEWPID | libc::CLONE_NEWNS) as u64;
-    let (ready, ready_end) = super::command::Report::pair().context(|| "make a pipe".into())?;
-    match kernel::clone3(flags, home.as_ref().map(std::os::fd::AsFd::as_fd)).context(|| "make a process namespace".into())? {
-        Cloned::Child => {
-            drop(ready);
-            let failed = std::panic::catch_unwind(|| {
-                cgroup_tree::move_self(layout, own).map_err(|error| error.to_string()).and_then(|()| give_everything_up())
-            });
-            if let Err(text) = failed.unwrap_or_else(|_| Err("panicked".into())) {
-                super::command::report(std::os::fd::AsRawFd::as_raw_fd(&ready_end), &text);
-                // SAFETY: ends the process at once.
-                unsafe { libc::_exit(1) }
-            }
-            // SAFETY: nothing uses a descriptor from here on, nothing that owns one is dropped: this process only waits.
-            unsafe { libc::syscall(libc::SYS_close_range, 0, u32::MAX, 0) };
-            loop {
-                // SAFETY: plain system call; returns only after a signal that has a handler, and none has.
-                unsafe { libc::pause() };
-            }
+    let hold = |_: BorrowedFd<'_>| {
+        if let Err(text) = cgroup_tree::move_self(layout, own).map_err(|error| error.to_string()).and_then(|()| give_everything_up()) {
+            return text;
         }
-        Cloned::Parent { pid, .. } => {
-            drop(ready_end);
-            // It closes all its descriptors when it has nothing any more that could be taken from it.
-            ready.wait()?;
-            let me = ProcessIdentity::of(pid).context(|| "read the identity of the pause process".into())?;
-            records::write(&directory.join(records::PROCESSES), &me, false).context(|| "write processes.json".into())
+        // Only now, with nothing any more that could be taken from it, does it count as started.
+        // SAFETY: nothing uses a descriptor from here on, nothing that owns one is dropped: this process only waits.
+        unsafe { libc::syscall(libc::SYS_close_range, 0, u32::MAX, 0) };
+        loop {
+            // SAFETY: plain system call; returns only after a signal that has a handler, and none has.
+            unsafe { libc::pause() };
         }
-    }
+    };
+    let holder = Child::start(flags, home.as_ref().map(AsFd::as_fd), Memory::Copied, hold)?;
+    let holder = ProcessIdentity::of(holder.pid).context(|| "read the identity of the pause process".into())?;
+    records::write(&directory.join(records::PROCESSES), &holder, false).context(|| "write processes.json".into())
 }
 
 fn give_everything_up() -> Result<(), String> {
@@ -81,7 +75,7 @@ fn give_everything_up() -> Result<(), String> {
     mount(None::<&str>, "/", None::<&str>, MsFlags::MS_REC | MsFlags::MS_PRIVATE, None::<&str>).map_err(step("make mounts private"))?;
     let nothing =
         kernel::new_filesystem("tmpfs", &[("size", "4096"), ("mode", "0555")], libc::MOUNT_ATTR_NOSUID).map_err(failed("make a root"))?;
-    let tree = std::os::fd::AsFd::as_fd(&nothing);
+    let tree = nothing.as_fd();
     // Somewhere that certainly exists; this namespace is nobody else's.
     kernel::attach(tree, Path::new("/proc")).map_err(failed("attach a root"))?;
     kernel::set_attributes(Mounted::Tree(tree), libc::MOUNT_ATTR_RDONLY, 0, false).map_err(failed("make the root read-only"))?;

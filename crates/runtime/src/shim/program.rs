@@ -7,10 +7,7 @@
 use std::{
     ffi::CString,
     io,
-    os::{
-        fd::{AsFd, BorrowedFd, OwnedFd},
-        unix::ffi::OsStrExt,
-    },
+    os::{fd::BorrowedFd, unix::ffi::OsStrExt},
     path::Path,
     sync::Arc,
 };
@@ -23,7 +20,8 @@ use seccompiler::BpfProgram;
 
 use super::{
     capabilities::{self, Granted},
-    command, confinement, devices, init, inside_root, kernel, seccomp,
+    command, confinement, init, inside_root, kernel, seccomp, signals,
+    standard_streams::Installed,
     user::{self, User},
 };
 use crate::{ContainerSpec, Error, Rlimit, linux::rootless};
@@ -34,8 +32,7 @@ const UMASK: u32 = 0o022;
 /// A program and what it may do.
 pub struct Program {
     arguments: Vec<CString>,
-    environment: Vec<(String, String)>,
-    hostname: String,
+    environment: Environment,
     working_directory: String,
     user: String,
     groups: Vec<u32>,
@@ -56,8 +53,7 @@ impl Program {
             .map(|word| CString::new(word.as_str()).map_err(|_| Error::Failed(format!("exec: {word:?} contains a NUL byte"))));
         Ok(Program {
             arguments: words.collect::<Result<_, _>>()?,
-            environment: container.env.clone(),
-            hostname: hostname.to_owned(),
+            environment: Environment::new(&container.env, hostname).map_err(Error::Failed)?,
             working_directory: if container.working_dir.is_empty() { "/".to_owned() } else { container.working_dir.clone() },
             user: container.user.clone(),
             groups: container.supplemental_groups.clone(),
@@ -68,32 +64,31 @@ impl Program {
         })
     }
 
-    /// Becomes the program. `outputs`, its standard streams, are given to its user; `report` is the pipe that ties it to its shim. Returns
+    /// Becomes the program. `streams` are given to its user; `report` is the pipe that ties it to its shim. Returns
     /// only if that is not to be: why. All other descriptors are closed then: the caller can say so and end, no more.
-    pub fn execute(&self, outputs: Vec<OwnedFd>, report: BorrowedFd<'_>) -> String {
-        let Err(why) = self.try_execute(outputs, report);
+    pub fn execute(&self, streams: Installed, report: BorrowedFd<'_>) -> String {
+        let Err(why) = self.try_execute(streams, report);
         why
     }
 
-    fn try_execute(&self, outputs: Vec<OwnedFd>, report: BorrowedFd<'_>) -> Result<std::convert::Infallible, String> {
-        let who = user::resolve(Path::new("/"), &self.user, &self.groups).map_err(|error| error.to_string())?;
-        rootless::check(who.uid, who.gid)?;
-        let environment = self.environment(&who.home)?;
-        for output in outputs {
-            devices::give_output(output.as_fd(), who.uid).map_err(|error| format!("give the output to the container's user: {error}"))?;
-        }
+    fn try_execute(&self, streams: Installed, report: BorrowedFd<'_>) -> Result<std::convert::Infallible, String> {
         // SAFETY: what is still open belongs to those who have made this process, and it does not come back to them.
         unsafe { kernel::close_all_but(report) }.map_err(|error| format!("close descriptors: {error}"))?;
+        let who = user::resolve(Path::new("/"), &self.user, &self.groups).map_err(|error| error.to_string())?;
+        rootless::check(who.uid, who.gid)?;
+        let home = variable("HOME", &who.home)?;
+        let environment = self.environment.with(&home);
+        streams.give_to(who.uid).map_err(|error| format!("give the output to the container's user: {error}"))?;
         enter_directory(&self.working_directory)?;
         limit_resources(&self.rlimits)?;
         kernel::new_session_keyring().map_err(|error| format!("make a keyring: {error}"))?;
         nix::sys::stat::umask(Mode::from_bits_truncate(UMASK));
         self.become_user(&who)?;
         let program = self.arguments.first().map_or("", |first| first.to_str().unwrap_or_default());
-        let program = command::find(program, self.path())?;
+        let program = command::find(program, &self.environment.path)?;
         let program =
             CString::new(program.as_os_str().as_bytes()).map_err(|_| "exec: the program's name contains a NUL byte".to_owned())?;
-        reset_signals();
+        signals::ignore_none();
         init::stay_with_shim(report)?;
         // Shims do without large pages, which the program would inherit.
         let _ = nix::sys::prctl::set_thp_disable(false);
@@ -121,6 +116,9 @@ impl Program {
         nix::unistd::setresgid(gid, gid, gid).map_err(step("set the group"))?;
         capabilities::keep_over_change_of_user()?;
         nix::unistd::setresuid(uid, uid, uid).map_err(step("set the user"))?;
+        // A change of user has set what `fs.suid_dumpable` of the machine says. Others of this user may see the process already, and only
+        // its capabilities, which are about to go, keep them from tracing it.
+        nix::sys::prctl::set_dumpable(false).map_err(step("refuse to be traced"))?;
         if self.no_new_privileges {
             nix::sys::prctl::set_no_new_privs().map_err(step("refuse new privileges"))?;
         }
@@ -128,30 +126,40 @@ impl Program {
         // Without no_new_privs a filter takes CAP_SYS_ADMIN; the exec takes it away again: what a program gets is the bounding set for
         // root, nothing for other users.
         let for_filter = if self.no_new_privileges || self.filters.is_empty() { 0 } else { capabilities::SYS_ADMIN };
-        capabilities::set(of_user | for_filter)?;
-        // Others of this user may see it already, and it has no filter yet: a change of user has set what `fs.suid_dumpable` of the machine
-        // says.
-        nix::sys::prctl::set_dumpable(false).map_err(step("refuse to be traced"))
+        capabilities::set(of_user | for_filter)
+    }
+}
+
+/// The variables of a program. All but `HOME` are made in the shim: what a child allocates in borrowed memory is never given back.
+struct Environment {
+    variables: Vec<CString>,
+    /// Where `HOME` goes if none is given.
+    home_at: Option<usize>,
+    path: String,
+}
+
+impl Environment {
+    fn new(given: &[(String, String)], hostname: &str) -> Result<Self, String> {
+        let find = |name: &str| given.iter().rev().find(|(given, _)| given == name).map(|(_, value)| value.as_str());
+        let mut defaults = vec![("PATH", command::DEFAULT_PATH), ("HOSTNAME", hostname)];
+        defaults.retain(|(name, _)| find(name).is_none());
+        let home_at = find("HOME").is_none().then_some(defaults.len());
+        let all = defaults.into_iter().chain(given.iter().map(|(name, value)| (name.as_str(), value.as_str())));
+        let variables = all.map(|(name, value)| variable(name, value)).collect::<Result<_, _>>()?;
+        Ok(Environment { variables, home_at, path: find("PATH").unwrap_or(command::DEFAULT_PATH).to_owned() })
     }
 
-    fn path(&self) -> &str {
-        let given = self.environment.iter().rev().find(|(name, _)| name == "PATH");
-        given.map_or(command::DEFAULT_PATH, |(_, value)| value.as_str())
+    fn with<'a>(&'a self, home: &'a CString) -> Vec<&'a CString> {
+        let mut all = Vec::from_iter(&self.variables);
+        if let Some(at) = self.home_at {
+            all.insert(at, home);
+        }
+        all
     }
+}
 
-    fn environment(&self, home: &str) -> Result<Vec<CString>, String> {
-        let missing = |name: &str| !self.environment.iter().any(|(given, _)| given == name);
-        let defaults = [("PATH", command::DEFAULT_PATH), ("HOSTNAME", self.hostname.as_str()), ("HOME", home)];
-        let given = self.environment.iter().map(|(name, value)| (name.as_str(), value.as_str()));
-        defaults
-            .into_iter()
-            .filter(|(name, _)| missing(name))
-            .chain(given)
-            .map(|(name, value)| {
-                CString::new(format!("{name}={value}")).map_err(|_| format!("exec: variable {name:?} contains a NUL byte"))
-            })
-            .collect()
-    }
+fn variable(name: &str, value: &str) -> Result<CString, String> {
+    CString::new(format!("{name}={value}")).map_err(|_| format!("exec: variable {name:?} contains a NUL byte"))
 }
 
 /// The working directory, made if it is missing, as the other runtimes do.
@@ -204,15 +212,4 @@ fn rlimit_kind(name: &str) -> Option<resource::Resource> {
         "STACK" => R::RLIMIT_STACK,
         _ => return None,
     })
-}
-
-/// The shim ignores signals, and ignored signals survive exec: a container starts with none ignored and none blocked.
-fn reset_signals() {
-    // The kernel's own structure, all zero: default action, no flags, empty mask. libc would refuse to touch signals 32 and 33.
-    let default = [0u64; 4];
-    for signal in 1..=64 {
-        // SAFETY: the kernel reads 32 bytes from `default` and installs no handler; SIGKILL and SIGSTOP are refused harmlessly.
-        unsafe { libc::syscall(libc::SYS_rt_sigaction, signal, default.as_ptr(), std::ptr::null::<u64>(), size_of::<u64>()) };
-    }
-    let _ = nix::sys::signal::SigSet::empty().thread_set_mask();
 }

@@ -43,14 +43,12 @@ pub struct Root {
 
 impl Root {
     /// Makes it the calling process's root. The process has just got its mount namespace.
-    pub fn enter(mut self, intent: &Intent) -> Result<(), Error> {
+    pub fn enter(&self, intent: &Intent) -> Result<(), Error> {
         let security = &intent.spec.security;
         // Nothing mounted here reaches the machine.
         mount(None::<&str>, "/", None::<&str>, MsFlags::MS_REC | MsFlags::MS_PRIVATE, None::<&str>)
             .context(|| "make mounts private".into())?;
-        if rootless::is_inside() {
-            self.make_revealing(security.privileged)?;
-        }
+        let revealing = if rootless::is_inside() { self.make_revealing(security.privileged)? } else { Vec::new() };
         let place =
             || format!("mount an overlay in {} (its filesystem must allow that: ext4, xfs, btrfs or tmpfs)", intent.mount_point.display());
         kernel::attach(self.scratch.tree.as_fd(), &intent.mount_point).context(place)?;
@@ -73,7 +71,7 @@ impl Root {
         for (target, kind, flags, options) in confinement::MOUNTS {
             let step = || format!("mount {target}");
             make_place(target)?;
-            match self.shared.iter().find(|(shared, _)| shared == target) {
+            match self.shared.iter().chain(&revealing).find(|(shared, _)| shared == target) {
                 Some((_, tree)) => kernel::attach(tree.as_fd(), Path::new(target)).context(step)?,
                 None => base_mount(target, kind, *flags, options, security.privileged).context(step)?,
             }
@@ -108,16 +106,17 @@ impl Root {
 
 impl Root {
     /// Without root, `/proc` and `/sys` can be mounted only where others of their kind are in sight: before the machine's root is left.
-    fn make_revealing(&mut self, privileged: bool) -> Result<(), Error> {
+    fn make_revealing(&self, privileged: bool) -> Result<Vec<(&'static str, OwnedFd)>, Error> {
+        let mut made = Vec::new();
         let data = libc::MOUNT_ATTR_NOSUID | libc::MOUNT_ATTR_NODEV | libc::MOUNT_ATTR_NOEXEC;
         let read_only = if privileged { 0 } else { libc::MOUNT_ATTR_RDONLY };
         for (target, kind, attributes) in [("/proc", "proc", data), ("/sys", "sysfs", data | read_only)] {
             if !self.shared.iter().any(|(shared, _)| *shared == target) {
                 let tree = kernel::new_filesystem(kind, &[], attributes).context(|| format!("mount {target} without root"))?;
-                self.shared.push((target, tree));
+                made.push((target, tree));
             }
         }
-        Ok(())
+        Ok(made)
     }
 }
 

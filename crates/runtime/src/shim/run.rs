@@ -1,6 +1,6 @@
-//! One container from intent to exit record.
+//! A container from intent to exit record, and perhaps another one after it.
 //!
-//! In: `container.json`, durable. Out: a line on the report pipe whenever the records on disk have news.
+//! In: `container.json`, durable. Out: a line to the agent whenever the records on disk have news.
 //! Never: runs a container that an agent has given up; leaves without an exit record unless it is killed.
 
 use std::{
@@ -10,33 +10,32 @@ use std::{
         fd::{AsFd, AsRawFd, OwnedFd},
         unix::fs::PermissionsExt,
     },
-    path::Path,
+    path::{Path, PathBuf},
     sync::OnceLock,
 };
 
-use jiff::SignedDuration;
+use jiff::{SignedDuration, Timestamp};
 
 use super::{
     attachment::Attachment,
-    command::Report,
+    child::Child,
     confinement,
     devices::Devices,
     init::{self, Init},
-    kernel::{self, Cloned},
+    kernel,
     log::LogFile,
     program::Program,
     root::Root,
     scratch::Scratch,
-    standard_streams,
-    supervise::{self, Child},
-    terminal, trees,
+    standard_streams, supervise, terminal, trees,
 };
 use crate::{
     ContainerSpec, Error, Exit, clock,
     error::Context as _,
     linux::{
+        attendance::Attendance,
         cgroup::Layout,
-        cgroup_tree,
+        cgroup_tree, idle_shims,
         process::ProcessIdentity,
         records::{self, Claim, Intent, Running},
         rootless, roots,
@@ -48,19 +47,45 @@ const UPPER: &str = "upper";
 const WORK: &str = "work";
 /// Where a shim writes what nobody else reports.
 const LOG: &str = "shim.log";
+/// Containers that one shim serves, one after the other: each leaves a little in its memory.
+const CONTAINERS_PER_SHIM: usize = 100;
 /// How long a container runs before its start is told. Of one that has ended by then only the end is told, which spares everybody a report.
 const SHORT_RUN: SignedDuration = SignedDuration::from_millis(3);
 
-/// Runs the container of `directory`; the exit code of the shim process. `report`: where the agent waits.
-pub fn container(directory: &Path, report: File) -> u8 {
-    match claim_and_run(directory, report) {
-        Ok(()) => 0,
-        Err(error) => {
-            complain(directory, &error);
-            super::tell(format_args!("shim: {error}"));
-            1
+/// Runs the container of `directory`, then those that the agent names on `report` (`linux::idle_shims`); the exit code of the shim process.
+pub fn containers(mut directory: PathBuf, report: &File) -> u8 {
+    for served in 1.. {
+        let Some(Attended { attendance, may_serve_again }) = attend(&directory, report) else { return 1 };
+        let mut offer = report;
+        if !may_serve_again || served == CONTAINERS_PER_SHIM || offer.write_all(&[idle_shims::FREE]).is_err() {
+            attendance.keep_to_the_end();
+            break;
         }
+        drop(attendance);
+        let Some(next) = idle_shims::next_container(report) else { break };
+        directory = next;
     }
+    0
+}
+
+/// The same for one container only.
+pub fn container(directory: &Path, report: &File) -> u8 {
+    attend(directory, report).map_or(1, |_| 0)
+}
+
+/// A container that has ended; its exit is recorded.
+struct Attended {
+    attendance: Attendance,
+    /// Nobody of a container has come near this process, and it is in the namespaces that it began in.
+    may_serve_again: bool,
+}
+
+fn attend(directory: &Path, report: &File) -> Option<Attended> {
+    let tell = |error: &Error| {
+        complain(directory, error);
+        super::tell(format_args!("shim: {error}"));
+    };
+    claim_and_run(directory, report).inspect_err(tell).ok()
 }
 
 /// Keeps a text for people who look into the container's directory.
@@ -79,11 +104,21 @@ pub fn layout() -> Result<&'static Layout, Error> {
     LAYOUT.get().ok_or_else(|| Error::Failed("the cgroup layout is not known".into()))
 }
 
-fn claim_and_run(directory: &Path, report: File) -> Result<(), Error> {
+/// Of this shim, which forks no other.
+fn identity() -> io::Result<ProcessIdentity> {
+    static OWN: OnceLock<ProcessIdentity> = OnceLock::new();
+    match OWN.get() {
+        Some(own) => Ok(own.clone()),
+        None => ProcessIdentity::of(std::process::id() as i32).map(|own| OWN.get_or_init(|| own).clone()),
+    }
+}
+
+fn claim_and_run(directory: &Path, report: &File) -> Result<Attended, Error> {
     let intent: Intent = records::read(&directory.join(records::CONTAINER))
         .context(|| format!("read {}", directory.join(records::CONTAINER).display()))?
         .ok_or_else(|| Error::NotFound(directory.display().to_string()))?;
-    let me = ProcessIdentity::of(std::process::id() as i32).context(|| "read own identity".into())?;
+    let me = identity().context(|| "read own identity".into())?;
+    let attendance = Attendance::begin(directory).context(|| "attend to the container".into())?;
     if !records::claim(&directory.join(records::SHIM), &Claim::Shim(me)).context(|| "claim the container".into())? {
         return Err(Error::Failed(format!("container {} belongs to another shim or was given up", intent.spec.id)));
     }
@@ -92,8 +127,11 @@ fn claim_and_run(directory: &Path, report: File) -> Result<(), Error> {
     let exit = match start(directory, &intent, layout) {
         Ok(mut started) => {
             let tell = || -> Result<(), Error> {
-                records::write(&directory.join(records::RUNNING), &started.running, false).context(|| "write running.json".into())?;
-                notify(&report);
+                // It is not reaped before this.
+                let init = ProcessIdentity::of(started.pid).context(|| "read the container's identity".into())?;
+                let running = Running { init, started_at: started.started_at, restricts_devices: started.restricts_devices };
+                records::write(&directory.join(records::RUNNING), &running, false).context(|| "write running.json".into())?;
+                notify(report);
                 Ok(())
             };
             let short = if intent.spec.start_matters { SignedDuration::ZERO } else { SHORT_RUN };
@@ -105,7 +143,7 @@ fn claim_and_run(directory: &Path, report: File) -> Result<(), Error> {
                 oom_killed: cgroup_tree::oom_kills(layout, &intent.cgroup) > 0,
                 start_error: None,
                 lost: false,
-                started_at: Some(started.running.started_at),
+                started_at: Some(started.started_at),
                 finished_at: ending.finished_at,
                 termination_message: started.scratch.termination_message(),
             }
@@ -115,28 +153,32 @@ fn claim_and_run(directory: &Path, report: File) -> Result<(), Error> {
     // Not synced: what a crash of the machine takes is a container that was lost with it, unless its end was told, and that is durable
     // elsewhere.
     let recorded = records::write(&directory.join(records::EXIT), &exit, false).context(|| "write exit.json".into());
-    notify(&report);
+    notify(report);
     if let Some(attachment) = attachment {
         attachment.linger();
     }
-    if let Err(error) = cgroup_tree::discard(layout, &intent.cgroup) {
+    if let Err(error) =
+        cgroup_tree::discard_for(layout, &intent.cgroup, |controller| intent.cgroup_for(layout, controller) == intent.cgroup)
+    {
         complain(directory, &error);
     }
     if !roots::may_serve_again(&intent.root) {
         roots::discard(&intent.root);
     }
-    recorded
+    // A first process that ended before it had a program may have left borrowed memory in any state.
+    let may_serve_again = intent.has_own_processes() && exit.start_error.is_none() && exit.signal.is_none();
+    recorded.map(|()| Attended { attendance, may_serve_again })
 }
 
 /// Tells the waiting agent that the records on disk have news. An agent that is gone reads them later.
 fn notify(mut report: &File) {
-    let _ = report.write_all(b"\n");
+    let _ = report.write_all(&[idle_shims::NEWS]);
 }
 
 /// With a process namespace of its own all processes of the container have ended with its first one; without, they end now, so that
 /// everything that will ever be written is in the pipes.
 fn end_companions(intent: &Intent, layout: &Layout) {
-    if (intent.sandbox.spec.host_pid || intent.shares_processes())
+    if !intent.has_own_processes()
         && let Err(error) = cgroup_tree::kill(layout, &intent.cgroup)
     {
         super::tell(format_args!("shim: {error}"));
@@ -145,7 +187,10 @@ fn end_companions(intent: &Intent, layout: &Layout) {
 
 struct Started {
     container: supervise::Supervised,
-    running: Running,
+    /// Of its first process.
+    pid: i32,
+    started_at: Timestamp,
+    restricts_devices: bool,
     scratch: Scratch,
 }
 
@@ -185,38 +230,21 @@ fn start(directory: &Path, intent: &Intent, layout: &Layout) -> Result<Started, 
     let log = LogFile::open(&spec.log_path).context(|| format!("open log {}", spec.log_path.display()))?;
     let attachment = Attachment::open(directory)?;
     let (near, far) = standard_streams::pair(spec)?;
-    let (report, report_end) = Report::pair().context(|| "make a pipe".into())?;
     let init = Init { intent, layout, root, program, namespaces: init::open_namespaces(intent)?, streams: far };
     let cgroup = cgroup_tree::birthplace(layout, |controller| Some(intent.cgroup_for(layout, controller)))?;
     let flags = init::clone_flags(intent)?;
     // Where it shares its processes, others see the child before it has given up its rights: they must not trace it. The exec ends this.
     nix::sys::prctl::set_dumpable(false).context(|| "hide the shim".into())?;
-    let cloned = kernel::clone3(flags, cgroup.as_ref().map(|file| file.as_fd())).context(|| "make namespaces".into())?;
-    let (pid, pidfd) = match cloned {
-        Cloned::Child => {
-            drop((report, near, attachment, log, cgroup));
-            init.run(report_end)
-        }
-        Cloned::Parent { pid, pidfd } => (pid, pidfd),
-    };
+    let child = Child::start(flags, cgroup.as_ref().map(|file| file.as_fd()), init::memory(intent), |report| init.become_program(report));
+    // A child that borrowed this memory has allowed them for it.
+    super::without_large_pages();
+    let (child, started_at) = (child?, clock::now());
     let scratch = init.root.scratch;
-    drop((report_end, init.streams));
-    let child = Child { pid, handle: pidfd };
-    let begun = (|| {
-        let init = ProcessIdentity::of(pid).context(|| "read the container's identity".into())?;
-        report.wait()?;
-        Ok((Running { init, started_at: clock::now(), restricts_devices }, near.connect()?))
-    })();
-    match begun {
-        Ok((running, streams)) => {
-            let container = supervise::Supervised::new(child, streams, spec.stdin_once, log, attachment);
-            Ok(Started { container, running, scratch })
-        }
-        Err(error) => {
-            child.kill();
-            Err(error)
-        }
-    }
+    drop(init.streams);
+    let streams = near.connect().inspect_err(|_| child.kill())?;
+    let pid = child.pid;
+    let container = supervise::Supervised::new(child, streams, spec.stdin_once, log, attachment);
+    Ok(Started { container, pid, started_at, restricts_devices, scratch })
 }
 
 /// What comes with namespaces that are not the container's alone.

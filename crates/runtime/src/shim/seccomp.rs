@@ -53,7 +53,7 @@ fn cached(capabilities: &BTreeSet<&'static str>) -> Result<Arc<Vec<BpfProgram>>,
         return Ok(filters.clone());
     }
     let filters = Arc::new(vec![default_filter(capabilities)?]);
-    // A forked process compiles for one container; the one it was forked from only what it was asked for ahead.
+    // A shim compiles for its few containers; the one it was forked from only what it was asked for ahead.
     compiled.push((relevant, filters.clone()));
     Ok(filters)
 }
@@ -128,13 +128,29 @@ fn beginning(numbers: impl Iterator<Item = u32>, clone3: u32) -> BpfProgram {
         step(IF_AT_LEAST, 0, 1, table::NEWEST as u32 + 1),
         step(RETURN, 0, 0, REFUSE | libc::ENOSYS as u32),
     ];
-    for (first, last) in ranges {
-        body.extend([step(IF_AT_LEAST, 0, 2, first), step(IF_ABOVE, 1, 0, last), step(RETURN, 0, 0, ALLOW)]);
-    }
+    body.extend(search(&ranges, 0));
     let mut program =
         vec![step(LOAD, 0, 0, ARCHITECTURE_OFFSET), step(IF_EQUAL, 1, 0, ARCHITECTURE.1), step(JUMP, 0, 0, body.len() as u32)];
     program.extend(body);
     program
+}
+
+/// Allows a number that lies in one of the (ascending) ranges; with another one it goes on `skip` instructions behind its own end. It
+/// halves the ranges with each comparison: when the filter is installed, the kernel runs it once for every call that there is.
+fn search(ranges: &[(u32, u32)], skip: usize) -> BpfProgram {
+    match ranges {
+        [] => vec![step(JUMP, 0, 0, skip as u32)],
+        [(first, last)] => {
+            vec![step(IF_AT_LEAST, 0, 2, *first), step(IF_ABOVE, 1, 0, *last), step(RETURN, 0, 0, ALLOW), step(JUMP, 0, 0, skip as u32)]
+        }
+        _ => {
+            let (lower, upper) = ranges.split_at(ranges.len() / 2);
+            let above = search(upper, skip);
+            let below = search(lower, above.len() + skip);
+            let over = u8::try_from(below.len()).expect("the table has some thirty ranges, and a jump reaches over fifty");
+            [vec![step(IF_AT_LEAST, over, 0, upper[0].0)], below, above].concat()
+        }
+    }
 }
 
 fn rules(capabilities: &BTreeSet<&'static str>) -> Result<BTreeMap<i64, Vec<SeccompRule>>, seccompiler::BackendError> {

@@ -1,6 +1,7 @@
 //! The process that shims are forked from: small, with one thread, started once by the agent.
 //!
-//! In: requests on a socket, each with the pipe on which its shim reports. Out: one forked process per request, which outlives this one.
+//! In: requests on a socket, each with the descriptor on which its shim reports. Out: one forked process per request, which outlives this
+//! one.
 //! Never: starts a thread; waits for a shim; keeps anything that a restart would lose.
 //!
 //! Executing the whole binary for every container costs more than all the container's namespaces together; a fork of a process that has
@@ -26,7 +27,7 @@ use nix::{
 use super::{
     exec,
     kernel::{self, Mounted},
-    pause, run, seccomp,
+    pause, run, seccomp, signals,
 };
 use crate::linux::{
     cgroup::Layout,
@@ -71,11 +72,7 @@ fn prepare(option: Option<&OsStr>) -> io::Result<OwnedFd> {
     // Whoever started the server by hand has logged in on the machine, not in a container: sshd and cron there could let nobody in
     // (`pam_loginuid`). Needs CAP_AUDIT_CONTROL, and a kernel that audits.
     let _ = fs::write("/proc/self/loginuid", NO_LOGIN);
-    // Signals meant for the agent's group; children are reaped by the kernel.
-    for signal in [libc::SIGHUP, libc::SIGINT, libc::SIGTERM, libc::SIGPIPE, libc::SIGCHLD] {
-        // SAFETY: ignoring a signal installs no handler; the process has one thread.
-        unsafe { libc::signal(signal, libc::SIG_IGN) };
-    }
+    signals::ignore_only_the_usual();
     // Once, for all that are forked.
     seccomp::prepare();
     if let Layout::V2 { .. } = run::layout().map_err(io::Error::other)? {
@@ -136,7 +133,7 @@ fn accept(socket: &OwnedFd) -> io::Result<()> {
                 unsafe { libc::close(socket.as_raw_fd()) };
                 become_shim(&buffer[..count], report)
             }
-            // The report pipe closes, which tells the agent.
+            // The descriptor closes, which tells the agent.
             Err(error) => super::tell(format_args!("spawner: fork: {error}")),
         }
     }
@@ -144,8 +141,7 @@ fn accept(socket: &OwnedFd) -> io::Result<()> {
 
 fn become_shim(request: &[u8], report: OwnedFd) -> ! {
     let _ = nix::unistd::setsid();
-    // SAFETY: restores the default, which waiting for a child needs; the process has one thread.
-    unsafe { libc::signal(libc::SIGCHLD, libc::SIG_DFL) };
+    signals::hear_of_children();
     let code = std::panic::catch_unwind(AssertUnwindSafe(|| answer(request, File::from(report)))).unwrap_or(101);
     // SAFETY: ends the process without running what was registered by the process that it was forked from.
     unsafe { libc::_exit(code.into()) }
@@ -154,7 +150,7 @@ fn become_shim(request: &[u8], report: OwnedFd) -> ! {
 fn answer(request: &[u8], report: File) -> u8 {
     let path = |bytes: &[u8]| Path::new(OsStr::from_bytes(bytes)).to_owned();
     match request.split_first() {
-        Some((&CONTAINER, directory)) => run::container(&path(directory), report),
+        Some((&CONTAINER, directory)) => run::containers(path(directory), &report),
         Some((&EXEC, directory)) => exec::run(&path(directory), UnixStream::from(OwnedFd::from(report))),
         Some((&PAUSE, rest)) => match rest.iter().position(|byte| *byte == 0) {
             Some(end) => pause::start(&path(&rest[..end]), &String::from_utf8_lossy(&rest[end + 1..]), report),

@@ -56,28 +56,45 @@ pub fn pair(spec: &ContainerSpec) -> Result<(Near, Far), Error> {
 }
 
 impl Far {
-    /// In the process, when it is in its root: puts them in place. What is returned is to be given to the program's user.
-    pub fn install(self) -> Result<Vec<OwnedFd>, Error> {
-        let step = || "set standard input and output".into();
+    /// In the process, when it is in its root: puts them in place.
+    pub fn install(&self) -> Result<Installed, Error> {
         match self {
-            Far::Pipes { stdin, stdout, stderr } => {
-                match &stdin {
-                    Some(stdin) => run::replace(stdin, 0).context(step)?,
-                    None => run::replace(&nothing_to_read().context(step)?, 0).context(step)?,
-                }
-                run::replace(&stdout, 1).context(step)?;
-                run::replace(&stderr, 2).context(step)?;
-                Ok(stdin.into_iter().chain([stdout, stderr]).collect())
-            }
-            Far::Terminal(shim) => {
-                let (ours, theirs) = terminal::open_controlling()?;
-                control::send_descriptors(shim.as_raw_fd(), &[ours.as_raw_fd()]).context(|| "hand over the terminal".into())?;
-                for fd in 0..3 {
-                    run::replace(&theirs, fd).context(step)?;
-                }
-                Ok(vec![theirs])
-            }
+            Far::Pipes { stdin, stdout, stderr } => Installed::pipes(stdin.as_ref(), stdout, stderr),
+            Far::Terminal(shim) => Installed::terminal(shim),
         }
+    }
+}
+
+/// The standard streams of this process, which is in a container's root.
+pub struct Installed {
+    /// Otherwise its input is `/dev/null`.
+    own_input: bool,
+}
+
+impl Installed {
+    pub fn pipes(stdin: Option<&OwnedFd>, stdout: &OwnedFd, stderr: &OwnedFd) -> Result<Self, Error> {
+        let step = || "set standard input and output".into();
+        match stdin {
+            Some(stdin) => run::replace(stdin, 0).context(step)?,
+            None => run::replace(&nothing_to_read().context(step)?, 0).context(step)?,
+        }
+        run::replace(stdout, 1).context(step)?;
+        run::replace(stderr, 2).context(step)?;
+        Ok(Installed { own_input: stdin.is_some() })
+    }
+
+    /// Makes a terminal, whose other end is sent over `socket`.
+    pub fn terminal(socket: &UnixStream) -> Result<Self, Error> {
+        let (ours, theirs) = terminal::open_controlling()?;
+        control::send_descriptors(socket.as_raw_fd(), &[ours.as_raw_fd()]).context(|| "hand over the terminal".into())?;
+        (0..3).try_for_each(|fd| run::replace(&theirs, fd)).context(|| "connect the terminal".into())?;
+        Ok(Installed { own_input: true })
+    }
+
+    /// Gives them to the program's user: opening `/dev/stdout` checks the pipe's owner.
+    pub fn give_to(&self, uid: u32) -> nix::Result<()> {
+        let first = if self.own_input { libc::STDIN_FILENO } else { libc::STDOUT_FILENO };
+        (first..=libc::STDERR_FILENO).try_for_each(|fd| nix::unistd::fchown(fd, Some(uid.into()), None))
     }
 }
 
@@ -109,7 +126,7 @@ impl Near {
 
 /// The container's own `/dev/null`, not the machine's. Where a container has put something else there, a pipe that has ended: what this
 /// process opens, it opens with rights that the container has not.
-pub fn nothing_to_read() -> io::Result<OwnedFd> {
+fn nothing_to_read() -> io::Result<OwnedFd> {
     match inside_root::open_device("/dev/null", NULL, OFlag::O_RDONLY) {
         Ok(null) => {
             // Programs expect a standard input that blocks.

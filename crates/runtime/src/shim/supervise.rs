@@ -7,7 +7,7 @@
 use std::{
     fs::File,
     io::{self, Read},
-    os::fd::{AsFd, OwnedFd},
+    os::fd::AsFd,
 };
 
 use jiff::{SignedDuration, Timestamp};
@@ -20,28 +20,14 @@ use nix::{
 
 use super::{
     attachment::{self, Attachment, Source},
+    child::Child,
     log::{LogFile, Stream},
     standard_streams::Connected,
 };
-use crate::{Error, attach_frames::Kind, clock, error::Context as _, linux::process};
+use crate::{Error, attach_frames::Kind, clock, error::Context as _};
 
 /// Bytes read from a pipe at once (the kernel's default pipe size).
 const READ_BYTES: usize = 64 * 1024;
-
-/// The first process, a child of this one.
-pub struct Child {
-    pub pid: i32,
-    /// A pidfd of it.
-    pub handle: OwnedFd,
-}
-
-impl Child {
-    /// Ends a container that could not be started properly.
-    pub fn kill(&self) {
-        let _ = process::send_signal(self.handle.as_fd(), libc::SIGKILL);
-        let _ = waitpid(Pid::from_raw(self.pid), None);
-    }
-}
 
 /// A container with its output.
 pub struct Supervised {

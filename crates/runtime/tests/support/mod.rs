@@ -154,16 +154,18 @@ impl Drop for Node {
 }
 
 /// What a runtime root has left on the machine: mounts, cgroups, interfaces, processes. The spawners of runtimes that are still open in
-/// this process are its children, and end with it.
+/// this process are its children, and end with it, as do their idle shims.
 pub fn traces(root: &Path) -> Vec<String> {
     let directories = piecework_runtime::linux::directories::Directories::new(root.join("runtime"));
-    let is_spawner = |trace: &String| {
-        let process = trace.strip_prefix("process ").and_then(|rest| rest.split(' ').next()).unwrap_or_default();
-        let stat = fs::read_to_string(format!("/proc/{process}/stat")).unwrap_or_default();
-        let parent = stat.rsplit(") ").next().and_then(|rest| rest.split(' ').nth(1)).unwrap_or_default();
-        parent == std::process::id().to_string()
+    let parent = |process: &str| {
+        let stat = fs::read_to_string(format!("/proc/{process}/stat")).ok()?;
+        stat.rsplit(") ").next()?.split(' ').nth(1).map(str::to_owned)
     };
-    piecework_runtime::linux::traces::of(&directories).into_iter().filter(|trace| !is_spawner(trace)).collect()
+    let of_open_runtime = |trace: &String| {
+        let process = trace.strip_prefix("process ").and_then(|rest| rest.split(' ').next()).unwrap_or_default();
+        std::iter::successors(parent(process), |process| parent(process)).take(2).any(|above| above == std::process::id().to_string())
+    };
+    piecework_runtime::linux::traces::of(&directories).into_iter().filter(|trace| !of_open_runtime(trace)).collect()
 }
 
 pub fn sandbox(id: &str, own_network: bool) -> SandboxSpec {
