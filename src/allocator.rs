@@ -68,10 +68,20 @@ pub fn before_sleep() {
         // SAFETY: the function has no preconditions; it touches only memory that is free.
         unsafe { mi_collect(true) };
         if WORKED.swap(false, Ordering::Relaxed) {
+            trim_c_heap();
             program_text::release();
         }
     }
     LAST.set(Some(Look { at, used, idle_since }));
+}
+
+/// SQLite allocates from the C library, which keeps what lies between blocks that are in use.
+fn trim_c_heap() {
+    #[cfg(target_env = "gnu")]
+    // SAFETY: the function has no preconditions; it touches only memory that is free.
+    unsafe {
+        nix::libc::malloc_trim(0);
+    }
 }
 
 /// For the beginning of the process. Pages of 2 MiB make an idle server, which uses a little of each, twice as large, and a busy one no

@@ -254,6 +254,7 @@ async fn start_apiserver(plan: &Plan, store: Arc<dyn Store>, address: SocketAddr
     let kubelet_client = pki.client_config("system:piecework:apiserver", &["system:masters"])?;
     let options = piecework_apiserver::Options { store, advertise: address.to_string(), kubelet_client, token_key: pki.token_key()? };
     let apiserver = ApiServer::new(options).await?;
+    apiserver.limit_store(plan.store_limit);
     if let Some(path) = &plan.audit_log {
         apiserver.audit(AuditLog::open(path)?);
     }

@@ -8,7 +8,7 @@ use std::{
     path::PathBuf,
 };
 
-use piecework_apiserver::NodeLossTolerations;
+use piecework_apiserver::{NodeLossTolerations, STORE_LIMIT_BYTES};
 use piecework_node::Housekeeping;
 use piecework_runtime::linux::cni::Places;
 
@@ -20,6 +20,8 @@ pub struct Plan {
     /// Objects, certificates, Pod state. Exists and is private (see `data_directory`).
     pub state: PathBuf,
     pub store: StorePlan,
+    /// Bytes of objects from which on the store counts as full.
+    pub store_limit: usize,
     /// The image store.
     pub images: PathBuf,
     pub listen: SocketAddr,
@@ -54,6 +56,7 @@ impl Plan {
             images: state.join("images"),
             state,
             store,
+            store_limit: STORE_LIMIT_BYTES,
             listen: (Ipv4Addr::LOCALHOST, 0).into(),
             agent: false,
             controllers: Some(controllers),

@@ -22,6 +22,7 @@ pub async fn main(options: ServerOptions) -> anyhow::Result<()> {
         images: state.join("images"),
         state,
         store,
+        store_limit: options.store.store_limit,
         listen: options.listen,
         agent: !options.no_agent,
         controllers: (!options.no_controllers).then(|| piecework_controllers::Options {

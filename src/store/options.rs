@@ -5,6 +5,8 @@
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
+use piecework_api::quantity::Quantity;
+use piecework_apiserver::STORE_LIMIT_BYTES;
 
 #[derive(Debug, Clone, Args)]
 pub struct StoreOptions {
@@ -12,6 +14,9 @@ pub struct StoreOptions {
     /// etcd.
     #[arg(long, value_name = "STORE", default_value = "embedded", value_parser = parse_store)]
     pub store: StoreChoice,
+    /// Size of all objects, such as 512Mi or 4Gi, from which on new ones are refused. They lie in the server's memory.
+    #[arg(long, value_name = "QUANTITY", default_value_t = STORE_LIMIT_BYTES, value_parser = parse_limit)]
+    pub store_limit: usize,
     #[command(flatten)]
     pub etcd: EtcdFlags,
 }
@@ -117,6 +122,11 @@ fn parse_store(text: &str) -> Result<StoreChoice, String> {
     }
 }
 
+fn parse_limit(text: &str) -> Result<usize, String> {
+    let bytes = Quantity::parse(text).ok().and_then(|quantity| usize::try_from(quantity.value()).ok());
+    bytes.filter(|bytes| *bytes >= 1 << 20).ok_or_else(|| "expected a size of 1Mi or more, such as 512Mi or 4Gi".into())
+}
+
 /// `etcd=URL[,URL...]`.
 fn etcd_members(text: &str) -> Result<Vec<String>, String> {
     let Some(list) = text.strip_prefix("etcd=") else { return Err("expected embedded or etcd=URL[,URL...]".into()) };
@@ -130,6 +140,14 @@ fn etcd_members(text: &str) -> Result<Vec<String>, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn limits() {
+        assert_eq!(["1Mi", "4Gi", "2000000"].map(parse_limit), [Ok(1 << 20), Ok(4 << 30), Ok(2_000_000)]);
+        for text in ["", "0", "-1Gi", "512m", "512", "1GiB"] {
+            assert!(parse_limit(text).is_err(), "{text}");
+        }
+    }
 
     #[test]
     fn stores() {

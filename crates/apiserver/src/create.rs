@@ -21,6 +21,7 @@ use crate::{
     admission::{self, Review, quota},
     authentication::Identity,
     authorization, body, bootstrap,
+    capacity::{self, Growth},
     decoded::Decoded,
     failure::{Failure, Outcome},
     keys, namespaces,
@@ -269,7 +270,7 @@ impl<E: Into<Failure>> From<E> for Lost {
 }
 
 async fn store(review: &Review<'_>, mut object: Value, turn: Option<&Op>) -> Result<Arc<Decoded>, Lost> {
-    let Review { state, kind, namespace, asked, dry_run, .. } = *review;
+    let Review { state, by, kind, namespace, asked, dry_run, .. } = *review;
     let key: Arc<str> = keys::object(kind, namespace, meta::name(&object)).into();
     let value = keys::encode(&object)?;
     for _ in 0..=MAX_WRITE_RETRIES {
@@ -279,6 +280,7 @@ async fn store(review: &Review<'_>, mut object: Value, turn: Option<&Op>) -> Res
             let (existing, _) = state.store.get(&key).await?;
             return if existing.is_some() { Err(Lost::Name) } else { Ok(Decoded::unstored(object)) };
         }
+        capacity::check(state, by, &key, Growth::NewObject)?;
         let mut ops = vec![Op::Put { key: key.clone(), expect: Expect::Absent, value: value.clone() }];
         ops.extend(charge.ops.iter().cloned());
         ops.extend(turn.cloned());

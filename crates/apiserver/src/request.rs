@@ -19,7 +19,7 @@ use crate::{
     aside,
     audit::{self, Finished},
     authentication::{self, Caller},
-    authorization, binding, body, compression, create, deadline, delete, discovery, eviction,
+    authorization, binding, body, capacity, compression, create, deadline, delete, discovery, eviction,
     failure::{Failure, Outcome},
     get, health, impersonation, indentation, list, log, openapi, patch,
     path::{self, ResourcePath, Target},
@@ -220,7 +220,7 @@ async fn dispatch(exchange: &mut Exchange, vouched: Option<Caller>, asked: &Aske
         }
         Target::Metrics => {
             let revision = exchange.state.store.revision().await.ok();
-            let mut text = exchange.state.metrics.text(revision) + &exchange.state.store.metrics();
+            let mut text = exchange.state.metrics.text(revision) + &exchange.state.store.metrics() + &capacity::metrics(&exchange.state);
             if let Some(more) = exchange.state.more_metrics.get() {
                 text.push_str(&more());
             }

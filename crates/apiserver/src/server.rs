@@ -79,6 +79,7 @@ impl ApiServer {
             audit: OnceLock::new(),
             static_tokens: OnceLock::new(),
             tolerations: OnceLock::new(),
+            store_limit: OnceLock::new(),
             node_agents: NodeAgents::new(options.kubelet_client),
             fairness: Fairness::default(),
             watch_pacing: Arc::default(),
@@ -113,6 +114,11 @@ impl ApiServer {
     /// Gives new Pods that say nothing of it so long on lost nodes. The first one given stays.
     pub fn tolerate_lost_nodes(&self, tolerations: NodeLossTolerations) {
         let _ = self.state.tolerations.set(tolerations);
+    }
+
+    /// The store counts as full while its objects take so many bytes. The first one given stays.
+    pub fn limit_store(&self, bytes: usize) {
+        let _ = self.state.store_limit.set(bytes);
     }
 
     /// Knows the bearers of these tokens from now on. The first ones given stay.

@@ -57,6 +57,8 @@ pub(crate) struct State {
     pub(crate) static_tokens: OnceLock<StaticTokens>,
     /// Set once, where it is not the default.
     pub(crate) tolerations: OnceLock<NodeLossTolerations>,
+    /// In bytes. Set once, where it is not the default.
+    pub(crate) store_limit: OnceLock<usize>,
     pub(crate) node_agents: NodeAgents,
     pub(crate) fairness: Fairness,
     pub(crate) watch_pacing: Arc<WatchPacing>,

@@ -21,7 +21,9 @@ use piecework_store::{Error as StoreError, Expect, Op, Revision, Transaction};
 use crate::{
     admission::{self, Review, quota},
     authentication::Identity,
-    body, create,
+    body,
+    capacity::{self, Growth},
+    create,
     decoded::{Announced, Decoded},
     deletion,
     failure::{Failure, Outcome},
@@ -176,6 +178,9 @@ pub(crate) async fn write(
         let expect = Expect::Revision(current.mod_revision);
         let gone = deletion::complete(write.kind, &new);
         let value = if gone { None } else { Some(keys::encode(&new)?) };
+        if let bytes @ 1.. = value.as_ref().map_or(0, |value| value.len().saturating_sub(current.value.len())) {
+            capacity::check(state, write.by, &key, Growth::LargerObject(bytes))?;
+        }
         let op = match &value {
             None => Op::Delete { key: key.as_str().into(), expect },
             Some(value) => Op::Put { key: key.as_str().into(), expect, value: value.clone() },

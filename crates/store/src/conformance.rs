@@ -63,6 +63,25 @@ pub(crate) async fn all(place: &impl Place) {
     compaction_forgets_what_is_before(place).await;
     opening_again_goes_on_where_it_stopped(place).await;
     many_writers_lose_nothing(place).await;
+    bytes_are_those_of_the_present(place).await;
+}
+
+async fn bytes_are_those_of_the_present(place: &impl Place) {
+    let place = place.elsewhere();
+    let store = place.open().await;
+    let held = |store: &dyn Store| (store.held("").all, ["a/", "b/"].map(|directory| store.held(directory).in_directory));
+    assert_eq!(held(&*store), (0, [0, 0]));
+    set(&*store, "a/1", "x").await;
+    let one = held(&*store).0;
+    assert!(one >= 4, "{one}");
+    for (key, value) in [("a/1", "xxxx"), ("a/2", "x"), ("b/1", "x")] {
+        set(&*store, key, value).await;
+    }
+    assert_eq!(held(&*store), (3 * one + 3, [2 * one + 3, one]));
+    store.commit(write(vec![delete("a/1", Expect::Anything), delete("b/1", Expect::Anything)])).await.unwrap();
+    assert_eq!(held(&*store), (one, [one, 0]));
+    drop(store);
+    assert_eq!(held(&*place.open().await), (one, [one, 0]));
 }
 
 async fn expectations(place: &impl Place) {

@@ -5,7 +5,7 @@
 use std::sync::Arc;
 
 use crate::error::Error;
-use crate::model::{Change, Committed, Entry, Page, Revision, Transaction};
+use crate::model::{Change, Committed, Entry, Held, Page, Revision, Transaction};
 use crate::watch::Watch;
 
 /// What a watch says at a time: changes, which all watchers of a prefix share, or why it is over.
@@ -28,6 +28,8 @@ pub trait Store: Send + Sync + 'static {
     async fn watch(&self, prefix: &str, after: Revision) -> Result<Watch, Error>;
     /// Forgets history before `revision` (at most up to the present one).
     async fn compact(&self, revision: Revision) -> Result<(), Error>;
+    /// `directory` ends with a slash. Of a store that others write to as well, the answer may be a moment old.
+    fn held(&self, directory: &str) -> Held;
     /// What the store has counted, in the Prometheus text format.
     fn metrics(&self) -> String {
         String::new()

@@ -18,6 +18,8 @@ pub(super) struct HistoryLimits {
     pub changes: usize,
     pub bytes: usize,
     pub age: Duration,
+    /// Revisions that are forgotten at a time.
+    pub at_once: usize,
     /// How much of it stays in memory; None: all, because there is no database of ours to read it from again.
     pub resident: Option<ResidentLimits>,
 }

@@ -19,6 +19,7 @@ mod model;
 #[cfg(test)]
 mod model_test;
 mod recorded;
+mod sizes;
 mod watch;
 mod watchers;
 
@@ -27,5 +28,5 @@ pub use copy::{Copied, copy};
 pub use embedded::{CommitMode, DATABASE_FILE, EmbeddedOptions, EmbeddedStore, HISTORY_AGE};
 pub use error::Error;
 pub use etcd::{EtcdOptions, EtcdStore};
-pub use model::{Change, Committed, Entry, Expect, Op, Page, Revision, Transaction};
+pub use model::{Change, Committed, Entry, Expect, Held, Op, Page, Revision, Transaction};
 pub use watch::Watch;

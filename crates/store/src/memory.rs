@@ -14,9 +14,10 @@ use tokio::sync::mpsc;
 
 use crate::contract::Batch;
 use crate::error::Error;
-use crate::history::{History, HistoryLimits, change_bytes};
-use crate::model::{Change, Entry, Page, Revision};
+use crate::history::{History, HistoryLimits};
+use crate::model::{Change, Entry, Held, Page, Revision};
 use crate::recorded::{Gap, Place, Recorded, Stored};
+use crate::sizes::Sizes;
 use crate::watchers::Watchers;
 
 /// Changes that were made since the objects in memory last moved together, from which on they do so again.
@@ -50,6 +51,8 @@ impl SharedMemory {
 #[derive(Debug)]
 pub(super) struct Memory {
     current: BTreeMap<Arc<str>, Stored>,
+    /// Of `current`.
+    sizes: Sizes,
     revision: Revision,
     /// The oldest revision whose state can still be told.
     compacted: Revision,
@@ -66,6 +69,7 @@ impl Memory {
     pub(super) fn new(revision: Revision, compacted: Revision, gaps: Vec<Gap>) -> Self {
         Memory {
             current: BTreeMap::new(),
+            sizes: Sizes::default(),
             revision,
             compacted,
             gaps,
@@ -78,13 +82,13 @@ impl Memory {
 
     /// Takes what was durable before this memory existed: the present, and where the database has the changes that led to it.
     pub(super) fn load(&mut self, present: impl Iterator<Item = Stored>, past: impl Iterator<Item = Place>) {
-        self.current = present.map(|stored| (stored.entry.key.clone(), stored)).collect();
+        self.set_all(present);
         past.for_each(|place| self.history.push_place(place));
     }
 
     /// Begins anew with the state of one revision; what was before is not known any more, and watchers are told so.
     pub(super) fn reset(&mut self, entries: impl Iterator<Item = Entry>, revision: Revision) {
-        self.current = entries.map(|entry| (entry.key.clone(), Stored { entry, row: 0 })).collect();
+        self.set_all(entries.map(|entry| Stored { entry, row: 0 }));
         self.history.clear();
         self.gaps.clear();
         self.revision = revision;
@@ -92,17 +96,23 @@ impl Memory {
         self.watchers.expel(revision);
     }
 
+    fn set_all(&mut self, present: impl Iterator<Item = Stored>) {
+        self.current = present.map(|stored| (stored.entry.key.clone(), stored)).collect();
+        self.sizes = Sizes::default();
+        self.current.iter().for_each(|(key, stored)| self.sizes.change(key, None, Some(&stored.entry)));
+    }
+
     fn set_current(&mut self, recorded: &Recorded) {
         let change = &recorded.change;
-        match &change.entry {
-            Some(entry) => {
-                let stored = Stored { entry: entry.clone(), row: recorded.row };
-                self.current.insert(change.key.clone(), stored);
-            }
-            None => {
-                self.current.remove(&change.key);
-            }
-        }
+        let replaced = match &change.entry {
+            Some(entry) => self.current.insert(change.key.clone(), Stored { entry: entry.clone(), row: recorded.row }),
+            None => self.current.remove(&change.key),
+        };
+        self.sizes.change(&change.key, replaced.as_ref().map(|replaced| &replaced.entry), change.entry.as_ref());
+    }
+
+    pub(super) fn held(&self, directory: &str) -> Held {
+        self.sizes.held(directory)
     }
 
     /// The newest revision, for the committer (which works also while the store closes).
@@ -135,10 +145,17 @@ impl Memory {
         self.revision = revision;
     }
 
-    /// Forgets what exceeds the limits; answers with the rows that nothing needs any more. `synced`: rows below it are in the database.
+    /// Whether `evict` would forget anything.
+    pub(super) fn has_surplus(&self, limits: &HistoryLimits, now: Duration) -> bool {
+        self.history.surplus(limits, now).is_some()
+    }
+
+    /// Forgets what exceeds the limits, at most `limits.at_once` revisions; answers with the rows that nothing needs any more. `synced`:
+    /// rows below it are in the database.
     pub(super) fn evict(&mut self, limits: &HistoryLimits, now: Duration, synced: i64) -> Vec<i64> {
         let mut rows = Vec::new();
-        while let Some(revision) = self.history.surplus(limits, now) {
+        for _ in 0..limits.at_once {
+            let Some(revision) = self.history.surplus(limits, now) else { break };
             self.forget_through(revision, &mut rows);
         }
         if let Some(resident) = &limits.resident {
@@ -155,8 +172,7 @@ impl Memory {
             return;
         }
         self.repacked = self.revision;
-        let mut sizes = self.current.values().map(|stored| change_bytes(stored.entry.key.len(), stored.entry.value.len()));
-        if sizes.try_fold(REPACK_BYTES, usize::checked_sub).is_none() {
+        if self.held("").all > REPACK_BYTES {
             return;
         }
         let anew = |Stored { entry, row }: &Stored| {

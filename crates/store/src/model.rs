@@ -74,6 +74,14 @@ pub struct Committed {
     pub revision: Revision,
 }
 
+/// What present entries take of this process's memory, in bytes: their keys and values, and a fixed cost for each.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Held {
+    pub all: usize,
+    /// Those whose key is the directory that was asked for, and a name without a slash.
+    pub in_directory: usize,
+}
+
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Page {
     pub entries: Vec<Entry>,

@@ -95,7 +95,7 @@ mod tests {
         time::Duration,
     };
 
-    use piecework_store::{Committed, EmbeddedStore, Page, Revision, Store, Transaction};
+    use piecework_store::{Committed, EmbeddedStore, Held, Page, Revision, Store, Transaction};
     use tokio::sync::Barrier;
 
     use super::*;
@@ -132,6 +132,9 @@ mod tests {
         }
         async fn compact(&self, revision: Revision) -> Result<(), StoreError> {
             self.store.compact(revision).await
+        }
+        fn held(&self, directory: &str) -> Held {
+            self.store.held(directory)
         }
     }
 

@@ -29,8 +29,9 @@ const NEEDLESS_ROWS: usize = 512;
 const GROUP_OVERHEAD_BYTES: usize = 16 << 10;
 /// Pause before the log is restarted again when a reader was in the way: each try holds up all writes for a moment.
 const LOG_RESTART_PAUSE: Duration = Duration::from_secs(5);
-/// Time without a write before each step that makes the file shorter: who writes one thing after the other does not wait for one.
-const VACUUM_QUIET: Duration = Duration::from_millis(20);
+/// Time without a write before each step that deletes old history or makes the file shorter: who writes one thing after the other does not
+/// wait for one.
+const CHORE_QUIET: Duration = Duration::from_millis(20);
 
 pub(super) type Reply<T> = oneshot::Sender<Result<T, Error>>;
 
@@ -156,10 +157,10 @@ impl Committer {
 
     /// None: the time for unsynced relaxed writes has come.
     fn next_request(&mut self, queue: &Receiver<Request>) -> Result<Option<Request>, ()> {
-        while self.may_vacuum && self.unsynced.is_empty() && self.now() >= self.log_restart_at {
-            match queue.recv_timeout(VACUUM_QUIET) {
+        while let Some(chore) = self.chore() {
+            match queue.recv_timeout(CHORE_QUIET) {
                 Ok(request) => return Ok(Some(request)),
-                Err(RecvTimeoutError::Timeout) => self.vacuum(),
+                Err(RecvTimeoutError::Timeout) => chore(self),
                 Err(RecvTimeoutError::Disconnected) => return Err(()),
             }
         }
@@ -172,6 +173,25 @@ impl Committer {
             Err(RecvTimeoutError::Timeout) => Ok(None),
             Err(RecvTimeoutError::Disconnected) => Err(()),
         }
+    }
+
+    /// The next step of what is done while nobody writes.
+    fn chore(&self) -> Option<fn(&mut Self)> {
+        let now = self.now();
+        if !self.unsynced.is_empty() || now < self.log_restart_at {
+            return None;
+        }
+        // Rows that are still to be deleted go with the next write. If there are many, the disk has just refused that.
+        if self.needless_rows.len() < NEEDLESS_ROWS && self.memory.read().has_surplus(&self.options.history(), now) {
+            return Some(Self::forget);
+        }
+        self.may_vacuum.then_some(Self::vacuum)
+    }
+
+    fn forget(&mut self) {
+        self.evict();
+        self.sync_unsynced();
+        self.tend_log();
     }
 
     /// Takes what is queued, up to a group's limits or to a request of another kind, which is returned.
@@ -267,11 +287,13 @@ impl Committer {
             return;
         }
         let now = self.now();
-        let mut memory = self.memory.write();
-        memory.publish(staged.changes, staged.revision, now);
-        let synced = self.unsynced.first().map_or(self.next_row, |recorded| recorded.row);
-        let needless = memory.evict(&self.options.history(), now, synced);
-        drop(memory);
+        self.memory.write().publish(staged.changes, staged.revision, now);
+        self.evict();
+    }
+
+    fn evict(&mut self) {
+        let (now, synced) = (self.now(), self.unsynced.first().map_or(self.next_row, |recorded| recorded.row));
+        let needless = self.memory.write().evict(&self.options.history(), now, synced);
         self.needless_rows.extend(needless);
     }
 

@@ -27,6 +27,8 @@ pub(super) const SCHEMA_VERSION: i64 = 1;
 const APPLICATION_ID: i64 = 0x7077_6b73;
 /// Of a new file. A Pod or a Job takes 2 to 3 KB: pages of SQLite's 4 KiB have room for one, and half of what is written is empty.
 pub const PAGE_BYTES: usize = 8192;
+/// SQLite's cache of each connection, in KiB. Rows are added at one end, and read once if at all.
+const CACHE_KIB: i32 = 512;
 /// How long a statement waits for a lock that a foreign tool (or the checkpoint) holds.
 const BUSY_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long restarting the write-ahead log waits for readers, a backup above all. Every write waits meanwhile.
@@ -99,6 +101,7 @@ pub(super) fn connect(file: &Path, synced: bool) -> Result<Connection, Error> {
         }
         connection.pragma_update(None, "journal_mode", "WAL")?;
         connection.pragma_update(None, "synchronous", if synced { "FULL" } else { "OFF" })?;
+        connection.pragma_update(None, "cache_size", -CACHE_KIB)?;
         // Checkpoints run in a thread of their own.
         connection.pragma_update(None, "wal_autocheckpoint", 0)?;
         connection.pragma_update(None, "journal_size_limit", WAL_LIMIT_BYTES as i64)?;

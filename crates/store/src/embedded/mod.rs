@@ -33,7 +33,7 @@ pub use options::{
 use crate::contract::Store;
 use crate::error::Error;
 use crate::memory::{Past, SharedMemory};
-use crate::model::{Committed, Entry, Page, Revision, Transaction};
+use crate::model::{Committed, Entry, Held, Page, Revision, Transaction};
 use crate::watch::{Earlier, Watch};
 use commit_path::CommitPath;
 use committer::Committer;
@@ -145,6 +145,10 @@ impl Store for EmbeddedStore {
 
     async fn compact(&self, revision: Revision) -> Result<(), Error> {
         self.commits.compact(revision).await
+    }
+
+    fn held(&self, directory: &str) -> Held {
+        self.memory.read().held(directory)
     }
 
     fn metrics(&self) -> String {

@@ -29,6 +29,9 @@ pub const HISTORY_CHANGES: usize = 500_000;
 pub const HISTORY_BYTES: usize = 512 << 20;
 /// Age from which a change is forgotten although the other limits have room. The promise is 5 minutes (spec/api.md 6.4).
 pub const HISTORY_AGE: Duration = Duration::from_secs(600);
+/// Revisions whose rows are deleted at a time, twice what a group adds. A busy minute grows old all at once, and its rows may have to be
+/// read from the disk first: all writes would wait for that.
+pub const FORGOTTEN_AT_ONCE: usize = 2 * GROUP_TRANSACTIONS;
 /// Bytes of the newest history that are also in memory, counted in the same way: who watches from further back is served from disk.
 pub const RESIDENT_BYTES: usize = 8 << 20;
 /// Age from which a change is on disk only.
@@ -86,7 +89,13 @@ pub struct EmbeddedOptions {
 impl EmbeddedOptions {
     pub(super) fn history(&self) -> HistoryLimits {
         let resident = Some(ResidentLimits { bytes: self.resident_bytes, age: RESIDENT_AGE });
-        HistoryLimits { changes: self.history_changes, bytes: self.history_bytes, age: self.history_age, resident }
+        HistoryLimits {
+            changes: self.history_changes,
+            bytes: self.history_bytes,
+            age: self.history_age,
+            at_once: FORGOTTEN_AT_ONCE,
+            resident,
+        }
     }
 }
 

@@ -14,9 +14,6 @@ use crate::model::{Change, Entry, Revision};
 use crate::recorded::Place;
 use crate::watch::{CHANGES_PER_READ, Earlier};
 
-/// SQLite's cache of a reader, in KiB (negative: that is how SQLite is told that it is not a number of pages).
-const CACHE_KIB: i32 = -256;
-
 const READ: &str = "SELECT key, revision, create_revision, value FROM changes WHERE row = ?1";
 
 /// The changes of some keys after one revision, up to another one.
@@ -40,12 +37,7 @@ impl PastChanges {
         let places = self.memory.read().places_after(self.after, CHANGES_PER_READ)?;
         let connection = match self.connection.take() {
             Some(connection) => connection,
-            None => {
-                let connection = connect(&self.file, true)?;
-                let failed = |cause| Error::backend("prepare to read history", cause);
-                connection.pragma_update(None, "cache_size", CACHE_KIB).map_err(failed)?;
-                connection
-            }
+            None => connect(&self.file, true)?,
         };
         let wanted = places.iter().take_while(|place| place.revision <= self.through);
         let changes = wanted.filter_map(|place| change(&connection, &self.prefix, place).transpose()).collect::<rusqlite::Result<Vec<_>>>();

@@ -118,6 +118,26 @@ async fn history_is_bounded_by_count_bytes_and_age() {
     }
 }
 
+#[tokio::test]
+async fn a_busy_time_is_forgotten_in_steps() {
+    let directory = in_memory();
+    let seconds = Arc::new(AtomicU64::new(0));
+    let clock = Arc::clone(&seconds);
+    let clock = Arc::new(move || Duration::from_secs(clock.load(Ordering::Relaxed)));
+    let options = EmbeddedOptions { clock, commit_mode: CommitMode::Caller, synced: false, ..EmbeddedOptions::default() };
+    let store = EmbeddedStore::open(directory.path(), options).unwrap();
+    let step = super::options::FORGOTTEN_AT_ONCE as Revision;
+    let mut last = 0;
+    for value in 0..step + 10 {
+        last = set(&store, "a", &value.to_string()).await;
+    }
+    seconds.store(2 * HISTORY_AGE.as_secs(), Ordering::Relaxed);
+    for oldest in [1 + step, last] {
+        set(&store, "b", &oldest.to_string()).await;
+        assert_eq!(store.memory.read().compacted(), oldest);
+    }
+}
+
 /// Who is far behind is served from disk, and told when even that is gone.
 #[tokio::test]
 async fn an_old_watch_reads_the_past_from_disk() {

@@ -37,7 +37,7 @@ use options::{OPEN_DEADLINE, READ_DEADLINE, REPLAY_DEADLINE, WRITES_UNDER_WAY};
 use crate::contract::Store;
 use crate::error::Error;
 use crate::memory::{Memory, Past, SharedMemory};
-use crate::model::{Committed, Entry, Page, Revision, Transaction};
+use crate::model::{Committed, Entry, Held, Page, Revision, Transaction};
 use crate::watch::Watch;
 use endpoints::Endpoints;
 use layout::Layout;
@@ -205,5 +205,9 @@ impl Store for EtcdStore {
             memory.compacted()
         };
         follower::compact(&self.shared, self.shared.layout.etcd_revision(oldest)).await
+    }
+
+    fn held(&self, directory: &str) -> Held {
+        self.shared.memory.read().held(directory)
     }
 }

@@ -86,5 +86,5 @@ impl EtcdOptions {
 
 /// As much history as the embedded store keeps, all of it in memory.
 pub(super) fn history() -> HistoryLimits {
-    HistoryLimits { changes: HISTORY_CHANGES, bytes: HISTORY_BYTES, age: HISTORY_AGE, resident: None }
+    HistoryLimits { changes: HISTORY_CHANGES, bytes: HISTORY_BYTES, age: HISTORY_AGE, at_once: usize::MAX, resident: None }
 }
