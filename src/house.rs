@@ -176,6 +176,11 @@ impl House {
         client(&self.apiserver, "kubernetes-admin")
     }
 
+    /// The same for a part of this program: its reports are taken also when the store is full.
+    pub fn component(&self, name: &str) -> kube::Client {
+        component(&self.apiserver, name)
+    }
+
     /// Resolves only when a part has ended by itself, with the reason: a house without one of its parts must not go on in silence.
     pub async fn broken(&mut self) -> anyhow::Error {
         let agent = async {
@@ -278,7 +283,7 @@ fn start_controllers(
 ) -> (JoinHandle<()>, Option<Arc<Elector>>) {
     let metrics = options.metrics.clone();
     apiserver.show_metrics(move || metrics.text());
-    let client = client(apiserver, "system:piecework:controllers");
+    let client = component(apiserver, "controllers");
     let clock = clock.clone();
     if !shared {
         return (tokio::spawn(piecework_controllers::run(client, clock, options)), None);
@@ -296,6 +301,10 @@ pub fn ended(agent: Result<Result<(), piecework_node::Error>, JoinError>) -> Str
         Ok(Err(why)) => format!("the node agent ended: {why}"),
         Err(error) => format!("the node agent ended: {error}"),
     }
+}
+
+fn component(apiserver: &ApiServer, name: &str) -> kube::Client {
+    client(apiserver, &format!("system:piecework:{name}"))
 }
 
 fn client(apiserver: &ApiServer, user: &str) -> kube::Client {

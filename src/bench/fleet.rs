@@ -84,7 +84,7 @@ impl Fleet {
                 housekeeping: None,
             };
             let runtime = Arc::new(ScriptedRuntime::new(clock.now()).forgetful());
-            let client = houses[number as usize % houses.len()].admin();
+            let client = houses[number as usize % houses.len()].component("simulated-node");
             agents.push(tokio::spawn(piecework_node::run(options, client, runtime, images.clone(), clock.clone(), stopped.clone())));
         }
         Ok(Fleet { houses, agents, stop, _directories: [directory, nodes_directory], clients: AtomicUsize::new(0) })

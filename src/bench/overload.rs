@@ -31,12 +31,12 @@ pub async fn run(fleet: &Fleet, options: &OverloadOptions) -> anyhow::Result<Vec
     let end = Instant::now() + Duration::from_secs(options.seconds.into());
     let mut flood = JoinSet::new();
     for client in 0..options.clients {
-        let maps: Api<ConfigMap> = Api::default_namespaced(fleet.client().await?);
+        let maps: Api<ConfigMap> = Api::default_namespaced(without_retries(fleet).await?);
         for stream in 0..options.requests {
             flood.spawn(create(maps.clone(), format!("flood-{client}-{stream}"), end));
         }
     }
-    let own = fleet.client().await?;
+    let own = without_retries(fleet).await?;
     let (looked, worked) = tokio::join!(look(Api::all(own.clone()), end), work(Api::default_namespaced(own.clone()), end));
     let (mut created, mut put_off) = (0, 0);
     while let Some(task) = flood.join_next().await {
@@ -61,6 +61,13 @@ pub async fn run(fleet: &Fleet, options: &OverloadOptions) -> anyhow::Result<Vec
         Figure::new(format!("{what}: somebody else's Job, median"), at(&mut worked, 0.5), "ms"),
         Figure::new(format!("{what}: memory more than before, at its peak"), peak - before, "MiB"),
     ])
+}
+
+/// The library would ask again after a 429 by itself, and none would be counted.
+async fn without_retries(fleet: &Fleet) -> anyhow::Result<kube::Client> {
+    let mut cluster = fleet.cluster().await?;
+    cluster.default_retry = false;
+    Ok(kube::Client::try_from(cluster)?)
 }
 
 fn is_flood(name: Option<&str>) -> bool {
@@ -106,7 +113,11 @@ async fn work(jobs: Api<Job>, end: Instant) -> anyhow::Result<Vec<f64>> {
     let mut times = Vec::new();
     while Instant::now() < end {
         let begun = Instant::now();
-        let created = jobs.create(&PostParams::default(), &job(&format!("other-{}", times.len()), 1, 1, "NonIndexed")?).await?;
+        let created = match jobs.create(&PostParams::default(), &job(&format!("other-{}", times.len()), 1, 1, "NonIndexed")?).await {
+            // Under a low limit these Jobs themselves soon count among what has filled the store.
+            Err(kube::Error::Api(status)) if status.code == 429 && status.message.contains("--store-limit") => break,
+            created => created?,
+        };
         wait_complete(&jobs, created.metadata.resource_version.unwrap_or_default(), 1).await?;
         times.push(begun.elapsed().as_secs_f64() * 1000.0);
     }
