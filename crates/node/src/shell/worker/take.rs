@@ -13,7 +13,7 @@ use crate::pod::observed::Observation;
 use crate::pod::outcome::{self, Next};
 use crate::pod::record::Record;
 use crate::pod::spec::{self, Policy};
-use crate::shell::events;
+use crate::shell::{events, records};
 
 /// What a finished task brings back.
 pub(super) enum Done {
@@ -79,6 +79,12 @@ impl Worker {
                     self.status.failed(instant);
                 }
             },
+            // On a busy machine it may have been written after the Pod's files were removed.
+            Ok(Done::Saved(_)) if self.observed.discarded => {
+                if let Err(error) = records::remove(&self.context.paths.record(&self.uid)) {
+                    tracing::warn!(uid = %self.uid, %error, "cannot remove the record of a Pod; the next start of the agent tries again");
+                }
+            }
             Ok(Done::Saved(None)) => self.save.failed(instant),
             Ok(Done::Saved(Some(record))) => {
                 self.save.succeeded();
