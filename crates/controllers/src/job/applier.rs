@@ -228,6 +228,7 @@ impl Run<'_> {
             resource_version: self.job.metadata.resource_version.clone().unwrap_or_default(),
             backoff: write.backoff,
             terminal: write.terminal,
+            at: self.applier.clock.now(),
         });
         Ok(())
     }

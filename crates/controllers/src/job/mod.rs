@@ -2,7 +2,7 @@
 //!
 //! In: changes of Jobs and Pods. Out: syncs: snapshot, `reconcile`, apply. Never: decides anything itself.
 //! Difference to upstream: Pod events are not held back for a second; they coalesce in the queue while a sync of the same Job runs. Only
-//! creations that a quota refused are.
+//! creations that a quota refused are, and for a fifth of it the counting of successes that follow each other quickly.
 
 mod accounts;
 mod adoption;

@@ -65,6 +65,8 @@ pub struct Known {
     pub finalizers_removed: BTreeSet<String>,
     /// resourceVersion of this controller's last write of the Job.
     pub written: Option<u64>,
+    /// When that write succeeded.
+    pub written_at: Option<Timestamp>,
     /// UID of the Job this controller finished, until the cache shows it.
     pub finished: Option<String>,
 }
@@ -107,6 +109,7 @@ pub enum Fact {
         resource_version: String,
         backoff: BackoffRecord,
         terminal: bool,
+        at: Timestamp,
     },
 }
 
@@ -147,7 +150,8 @@ impl Known {
             Fact::FinalizerRemovalSeen { pod_uid } => {
                 self.finalizers_removed.remove(&pod_uid);
             }
-            Fact::StatusWritten { job_uid, resource_version, backoff, terminal } => {
+            Fact::StatusWritten { job_uid, resource_version, backoff, terminal, at } => {
+                self.written_at = Some(at);
                 self.backoff = if terminal { BackoffRecord::default() } else { backoff };
                 self.written = resource_version.parse().ok().or(self.written);
                 if terminal {
@@ -251,6 +255,7 @@ mod tests {
             resource_version: "10".into(),
             backoff: BackoffRecord::default(),
             terminal: false,
+            at: at(0),
         });
         assert!(known.waits_until(&job, at(0)).is_some());
         job.metadata.resource_version = Some("10".into());

@@ -59,6 +59,7 @@ struct Shape {
     only_terminal: bool,
     suspended: bool,
     failure_policy: bool,
+    coalesces: bool,
     indexed: Option<Indexed>,
 }
 
@@ -73,9 +74,9 @@ struct Indexed {
 
 fn shape() -> impl Strategy<Value = Shape> {
     let numbers = (prop::option::of(0i32..7), 0i32..6, 0i32..5, prop::option::weighted(0.2, 0i64..200));
-    let switches = (any::<bool>(), prop::bool::weighted(0.1), prop::bool::weighted(0.3));
+    let switches = (any::<bool>(), prop::bool::weighted(0.1), prop::bool::weighted(0.3), any::<bool>());
     (numbers, switches, prop::option::of(indexed())).prop_map(
-        |((completions, parallelism, backoff_limit, deadline), (only_terminal, suspended, failure_policy), indexed)| Shape {
+        |((completions, parallelism, backoff_limit, deadline), (only_terminal, suspended, failure_policy, coalesces), indexed)| Shape {
             completions: if indexed.is_some() { completions.or(Some(5)) } else { completions },
             parallelism,
             backoff_limit,
@@ -83,6 +84,7 @@ fn shape() -> impl Strategy<Value = Shape> {
             only_terminal,
             suspended,
             failure_policy,
+            coalesces,
             indexed,
         },
     )
@@ -96,7 +98,7 @@ fn indexed() -> impl Strategy<Value = Indexed> {
 }
 
 fn world(shape: &Shape) -> World {
-    World::job(|spec| {
+    let mut world = World::job(|spec| {
         spec.completions = shape.completions;
         spec.parallelism = Some(shape.parallelism);
         spec.backoff_limit = Some(shape.backoff_limit);
@@ -123,7 +125,9 @@ fn world(shape: &Shape) -> World {
                 spec.success_policy = Some(SuccessPolicy { rules: vec![rule] });
             }
         }
-    })
+    });
+    world.coalesces = shape.coalesces;
+    world
 }
 
 fn nth(world: &World, index: usize) -> Option<String> {

@@ -5,6 +5,7 @@
 
 pub mod backoff;
 pub mod claim;
+pub mod coalescing;
 pub mod conditions;
 pub mod count;
 pub mod creation;

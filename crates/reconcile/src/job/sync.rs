@@ -2,10 +2,10 @@
 //! status.
 //!
 //! In: the Job, its Pods, what is known in memory, the time, a plan that begins with what claiming Pods took. Out: the whole plan. Never: a
-//! count that a status write before it does not hold; a Pod created before what has ended is noted.
+//! count that a status write before it does not hold; a Pod created before a failure is noted.
 
 use super::{
-    Known, Plan, Stage, backoff, count,
+    Known, Plan, Stage, backoff, coalescing, count,
     count::Tally,
     creation, manage,
     member::{self, Member, State},
@@ -99,6 +99,12 @@ impl<'a> Sync<'a> {
             Some(outcome) => self.end(&seen, outcome),
             None => self.go_on(&seen),
         };
+        let only_creates = course.outcome.is_none() && !self.deleting && self.plan.stages.is_empty() && self.status == self.written.0;
+        if only_creates && let Some(until) = coalescing::counts_at(&seen, &self.status, self.known, self.now) {
+            self.plan.requeue(until);
+            self.plan.stages.extend((!course.creations.is_empty()).then_some(Stage::CreatePods(course.creations)));
+            return self.plan;
+        }
         let all_counted = self.count(&seen, &course);
         self.write(&seen, course, all_counted);
         self.plan

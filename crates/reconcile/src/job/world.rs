@@ -36,6 +36,8 @@ pub struct World {
     pub ended: BTreeMap<String, Pod>,
     /// The smallest number of completions there ever was; indexes above come and go.
     pub least_completions: i32,
+    /// Whether what happens at one `now` follows quickly on each other. Otherwise each status write is long ago at once.
+    pub coalesces: bool,
     job_changes: VecDeque<Job>,
     pod_changes: VecDeque<(String, Option<Pod>)>,
     cached_job: Job,
@@ -80,6 +82,7 @@ impl World {
             counted: BTreeSet::new(),
             ended: BTreeMap::new(),
             least_completions,
+            coalesces: false,
             job_changes: VecDeque::new(),
             pod_changes: VecDeque::new(),
             cached_pods: BTreeMap::new(),
@@ -231,6 +234,7 @@ impl World {
                     resource_version: version.clone().unwrap(),
                     backoff: write.backoff.clone(),
                     terminal: write.terminal,
+                    at: if self.coalesces { self.now } else { Timestamp::UNIX_EPOCH },
                 });
             }
             Stage::RemoveFinalizers(list) => {
