@@ -46,51 +46,23 @@ impl<'a> Staging<'a> {
 
     /// All or nothing: on an error nothing of the transaction is staged.
     pub(super) fn apply(&mut self, transaction: &Transaction) -> Result<Committed, Error> {
-        self.check(transaction)?;
-        if !self.changes_something(transaction) {
-            let newest = transaction.ops.iter().filter_map(|op| self.present(op.key())).map(|stored| stored.entry.mod_revision).max();
+        let present: Vec<Option<Stored>> = transaction.ops.iter().map(|op| self.present(op.key()).cloned()).collect();
+        let ops = || transaction.ops.iter().zip(present.iter().map(Option::as_ref));
+        distinct(transaction)?;
+        ops().try_for_each(|(op, present)| check(op, present))?;
+        if !ops().any(|(op, present)| changes(op, present)) {
+            let newest = present.iter().flatten().map(|stored| stored.entry.mod_revision).max();
             return Ok(Committed { revision: newest.unwrap_or(self.staged.revision) });
         }
         let revision = self.staged.revision + 1;
-        for op in &transaction.ops {
-            self.record(op, revision);
+        for (op, previous) in transaction.ops.iter().zip(present) {
+            self.record(op, previous, revision);
         }
         self.staged.revision = revision;
         Ok(Committed { revision })
     }
 
-    fn check(&self, transaction: &Transaction) -> Result<(), Error> {
-        let mut keys: Vec<&str> = transaction.ops.iter().map(|op| &**op.key()).collect();
-        keys.sort_unstable();
-        if let Some(twice) = keys.windows(2).find(|pair| pair[0] == pair[1]) {
-            return Err(Error::Backend(format!("a transaction names key {} twice", twice[0])));
-        }
-        for op in &transaction.ops {
-            let present = self.present(op.key());
-            let holds = match op.expect() {
-                Expect::Anything => true,
-                Expect::Absent => present.is_none(),
-                Expect::Revision(revision) => present.is_some_and(|stored| stored.entry.mod_revision == revision),
-            };
-            if !holds {
-                return Err(Error::Conflict { key: op.key().clone(), actual: present.map(|stored| stored.entry.clone()) });
-            }
-        }
-        Ok(())
-    }
-
-    fn changes_something(&self, transaction: &Transaction) -> bool {
-        transaction.ops.iter().any(|op| {
-            let present = self.present(op.key());
-            match op {
-                Op::Put { value, .. } => present.is_none_or(|stored| stored.entry.value != *value),
-                Op::Delete { .. } => present.is_some(),
-            }
-        })
-    }
-
-    fn record(&mut self, op: &Op, revision: Revision) {
-        let previous = self.present(op.key()).cloned();
+    fn record(&mut self, op: &Op, previous: Option<Stored>, revision: Revision) {
         // One shared copy of the key for all its revisions.
         let key = previous.as_ref().map_or_else(|| op.key().clone(), |stored| stored.entry.key.clone());
         let row = self.staged.next_row;
@@ -112,5 +84,30 @@ impl<'a> Staging<'a> {
             row,
             previous_row,
         });
+    }
+}
+
+fn distinct(transaction: &Transaction) -> Result<(), Error> {
+    let mut keys: Vec<&str> = transaction.ops.iter().map(|op| &**op.key()).collect();
+    keys.sort_unstable();
+    match keys.windows(2).find(|pair| pair[0] == pair[1]) {
+        Some(twice) => Err(Error::Backend(format!("a transaction names key {} twice", twice[0]))),
+        None => Ok(()),
+    }
+}
+
+fn check(op: &Op, present: Option<&Stored>) -> Result<(), Error> {
+    let holds = match op.expect() {
+        Expect::Anything => true,
+        Expect::Absent => present.is_none(),
+        Expect::Revision(revision) => present.is_some_and(|stored| stored.entry.mod_revision == revision),
+    };
+    if holds { Ok(()) } else { Err(Error::Conflict { key: op.key().clone(), actual: present.map(|stored| stored.entry.clone()) }) }
+}
+
+fn changes(op: &Op, present: Option<&Stored>) -> bool {
+    match op {
+        Op::Put { value, .. } => present.is_none_or(|stored| stored.entry.value != *value),
+        Op::Delete { .. } => present.is_some(),
     }
 }
