@@ -56,9 +56,10 @@ impl Decoded {
         Decoded::new(object, 0, None)
     }
 
+    /// With the end of the line.
     pub(crate) fn json(&self) -> Bytes {
         let known = || self.stored.as_ref().and_then(|(value, revision)| keys::versioned(value, *revision));
-        let written = || keys::bytes(&keys::InOrder { object: &self.object, versioned: true }).unwrap_or_default();
+        let written = || keys::bytes(&keys::InOrder { object: &self.object, versioned: true }, b"\n").unwrap_or_default();
         self.json.get_or_init(|| known().unwrap_or_else(written)).clone()
     }
 
@@ -70,7 +71,7 @@ impl Decoded {
 
     fn written_line(&self, event: &str) -> Bytes {
         let object = self.json();
-        [b"{\"type\":\"", event.as_bytes(), b"\",\"object\":", &object, b"}\n"].concat().into()
+        [b"{\"type\":\"", event.as_bytes(), b"\",\"object\":", object.trim_ascii_end(), b"}\n"].concat().into()
     }
 
     /// In its envelope; every stored kind has a message.

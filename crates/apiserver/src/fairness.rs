@@ -9,10 +9,7 @@
 use std::{
     collections::{HashMap, VecDeque},
     net::SocketAddr,
-    sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
-        atomic::{AtomicUsize, Ordering},
-    },
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::Duration,
 };
 
@@ -29,6 +26,7 @@ use crate::{
     path::Target,
     state::Exchange,
     verb::Verb,
+    waiting_bodies::WaitingBodies,
 };
 
 /// Writes that are worked on at the same time, reads, and requests of nodes: so many of each. Enough for writers to share their syncs.
@@ -37,8 +35,6 @@ pub const SEATS: usize = 64;
 pub const WAITING_REQUESTS: usize = 4096;
 /// How long a request waits for its seat: a quarter of the longest request, as upstream.
 pub const SEAT_PATIENCE: Duration = Duration::from_secs(15);
-/// Bytes of bodies that have arrived and wait for their request's seat, or for the rest of the body.
-pub const WAITING_BYTES: usize = 256 << 20;
 /// When a client should ask again that found no place, in seconds (upstream's).
 pub const FULL_RETRY_SECONDS: u32 = 1;
 
@@ -51,8 +47,8 @@ pub(crate) struct Fairness {
     reads: Arc<Seats>,
     writes: Arc<Seats>,
     nodes: Arc<Seats>,
-    arrived: AtomicUsize,
-    arrived_from_nodes: AtomicUsize,
+    arrived: WaitingBodies,
+    arrived_from_nodes: WaitingBodies,
 }
 
 fn full() -> Failure {
@@ -93,9 +89,9 @@ impl Exchange {
         let fairness = &self.state.fairness;
         // Nodes must not look lost because others send much.
         let all = if nodes::name_of(&self.caller).is_some() { &fairness.arrived_from_nodes } else { &fairness.arrived };
-        let mut arrived = Arrived { all, bytes: 0 };
-        let counted = self.peer.is_some();
-        let bytes = body::read(body, |bytes| if counted { arrived.add(bytes) } else { Ok(()) }).await?;
+        let mut arrived = self.peer.map(|_| all.begin(&self.caller));
+        let charge = |bytes| if arrived.as_mut().is_none_or(|arrived| arrived.add(bytes)) { Ok(()) } else { Err(full()) };
+        let bytes = body::read(body, charge).await?;
         self.keep(fairness.seat(self.peer, &self.caller, false).await?);
         Ok(bytes)
     }
@@ -106,26 +102,6 @@ impl Exchange {
             // A request has one body, so there is none yet.
             let _ = self.seat.set(seat);
         }
-    }
-}
-
-/// The bytes of one body, until its request has a seat.
-struct Arrived<'a> {
-    all: &'a AtomicUsize,
-    bytes: usize,
-}
-
-impl Arrived<'_> {
-    fn add(&mut self, bytes: usize) -> Outcome<()> {
-        self.bytes += bytes;
-        let before = self.all.fetch_add(bytes, Ordering::Relaxed);
-        if before + bytes > WAITING_BYTES { Err(full()) } else { Ok(()) }
-    }
-}
-
-impl Drop for Arrived<'_> {
-    fn drop(&mut self) {
-        self.all.fetch_sub(self.bytes, Ordering::Relaxed);
     }
 }
 
@@ -315,8 +291,13 @@ mod tests {
     async fn nodes_write_while_others_fill_the_room_for_bodies() {
         let server = crate::tests::server().await;
         let state = &server.api.state;
-        let mut others = Arrived { all: &state.fairness.arrived, bytes: 0 };
-        assert!(others.add(WAITING_BYTES).is_ok());
+        let _others: Vec<_> = (1..usize::BITS)
+            .map(|number| {
+                let mut body = state.fairness.arrived.begin(&Identity::new(format!("other-{number}"), &[]));
+                assert!(body.add(crate::waiting_bodies::WAITING_BYTES >> number));
+                body
+            })
+            .collect();
         for (caller, fine) in [(Identity::new("ann", &[]), false), (Identity::new("system:node:n", &["system:nodes"]), true)] {
             let exchange = Exchange {
                 state: state.clone(),
@@ -332,15 +313,5 @@ mod tests {
             };
             assert_eq!(exchange.read(Body::from("{}")).await.is_ok(), fine, "{}", exchange.caller.user);
         }
-    }
-
-    #[test]
-    fn bodies_that_wait_are_bounded() {
-        let all = AtomicUsize::new(0);
-        let mut large = Arrived { all: &all, bytes: 0 };
-        assert!(large.add(WAITING_BYTES).is_ok());
-        assert!(Arrived { all: &all, bytes: 0 }.add(1).is_err());
-        drop(large);
-        assert_eq!(all.into_inner(), 0);
     }
 }

@@ -15,29 +15,29 @@ use crate::failure::Outcome;
 
 /// The prefix of all keys of a kind, in one namespace or in all. Ends with a slash.
 pub(crate) fn collection(kind: &Kind, namespace: Option<&str>) -> String {
-    // Events of both groups are the same objects.
-    let group = if kind.group.is_empty() || kind.group == events::GROUP { "core" } else { kind.group };
-    match namespace {
-        Some(namespace) if kind.namespaced() => format!("/{group}/{}/{namespace}/", kind.plural),
-        _ => format!("/{group}/{}/", kind.plural),
-    }
+    object(kind, namespace, "")
 }
 
 pub(crate) fn object(kind: &Kind, namespace: Option<&str>, name: &str) -> String {
-    format!("{}{name}", collection(kind, namespace))
+    // Events of both groups are the same objects.
+    let group = if kind.group.is_empty() || kind.group == events::GROUP { "core" } else { kind.group };
+    match namespace {
+        Some(namespace) if kind.namespaced() => ["/", group, "/", kind.plural, "/", namespace, "/", name].concat(),
+        _ => ["/", group, "/", kind.plural, "/", name].concat(),
+    }
 }
 
 /// The bytes to store.
 pub(crate) fn encode(object: &Value) -> Outcome<Bytes> {
     let encoded = if events::is_events(object) {
-        bytes(&InOrder { object: &events::to_core(object.clone()), versioned: false })
+        bytes(&InOrder { object: &events::to_core(object.clone()), versioned: false }, b"")
     } else {
-        bytes(&InOrder { object, versioned: false })
+        bytes(&InOrder { object, versioned: false }, b"")
     };
     encoded.map_err(|error| Status::internal(error.to_string()).into())
 }
 
-/// What `encode` wrote, as clients get it: with its resourceVersion. None for other bytes.
+/// What `encode` wrote, as clients get it: with its resourceVersion and the end of a line. None for other bytes.
 pub(crate) fn versioned(stored: &[u8], revision: Revision) -> Option<Bytes> {
     const METADATA: &[u8] = b"\"metadata\":{";
     // Only `kind` and `apiVersion` come before it, which hold no quotes.
@@ -47,20 +47,20 @@ pub(crate) fn versioned(stored: &[u8], revision: Revision) -> Option<Bytes> {
     if !before.starts_with(b"{\"kind\":") || !after.starts_with(b"\"") {
         return None;
     }
-    Some([before, b"\"resourceVersion\":\"", revision.to_string().as_bytes(), b"\",", after].concat().into())
+    Some([before, b"\"resourceVersion\":\"", revision.to_string().as_bytes(), b"\",", after, b"\n"].concat().into())
 }
 
 /// Room for the longest `kind` and `apiVersion` that are served.
 const HEAD_BYTES: usize = 256;
 
 /// Bytes that are kept for long and in numbers: a vector that grew while it was written would keep up to twice the room.
-pub(crate) fn bytes(value: &impl Serialize) -> serde_json::Result<Bytes> {
+pub(crate) fn bytes(value: &impl Serialize, end: &[u8]) -> serde_json::Result<Bytes> {
     thread_local! {
         static WRITTEN: RefCell<Vec<u8>> = const { RefCell::new(Vec::new()) };
     }
     WRITTEN.with_borrow_mut(|written| {
         written.clear();
-        let outcome = serde_json::to_writer(&mut *written, value).map(|()| Bytes::copy_from_slice(written));
+        let outcome = serde_json::to_writer(&mut *written, value).map(|()| [written, end].concat().into());
         written.clear();
         written.shrink_to(KEPT_SCRATCH_BYTES);
         outcome

@@ -68,6 +68,7 @@ mod unread;
 mod update;
 mod verb;
 mod version;
+mod waiting_bodies;
 mod watch;
 mod watch_events;
 mod watch_pacing;

@@ -3,6 +3,8 @@
 //! In: Accept headers. Out: the representation to answer with, and the bytes to write it in. Never: a silent change of type: no acceptable
 //! clause is 406.
 
+use std::borrow::Cow;
+
 use http::{HeaderMap, header::ACCEPT};
 use piecework_api::status::Status;
 use piecework_json::Value;
@@ -65,19 +67,22 @@ pub(crate) enum Shape {
 
 /// One clause of an Accept header.
 #[derive(Debug, Clone)]
-pub(crate) struct Clause {
-    pub(crate) media: String,
-    pub(crate) parameters: Vec<(String, String)>,
+pub(crate) struct Clause<'a> {
+    /// In lower case.
+    pub(crate) media: Cow<'a, str>,
+    /// As they were written, parted by semicolons.
+    parameters: &'a str,
     quality: u32,
 }
 
-impl Clause {
-    pub(crate) fn parameter(&self, name: &str) -> Option<&str> {
-        self.parameters.iter().find(|(key, _)| key == name).map(|(_, value)| value.as_str())
+impl<'a> Clause<'a> {
+    pub(crate) fn parameter(&self, name: &str) -> Option<&'a str> {
+        let mut parameters = self.parameters.split(';').map(str::trim).map(|part| part.split_once('=').unwrap_or((part, "")));
+        parameters.find(|(key, _)| key.eq_ignore_ascii_case(name)).map(|(_, value)| value.trim_matches('"'))
     }
 
     pub(crate) fn is_json(&self) -> bool {
-        matches!(self.media.as_str(), "application/json" | "*/*" | "application/*")
+        matches!(&*self.media, "application/json" | "*/*" | "application/*")
     }
 
     /// The version of `meta.k8s.io` that objects are to be turned into, if there is such a one.
@@ -91,7 +96,7 @@ impl Clause {
 
     /// None for what objects are never written in. Tables have no protobuf form.
     fn encoding(&self) -> Option<Encoding> {
-        match self.media.as_str() {
+        match &*self.media {
             PROTOBUF => (self.parameter("as") != Some("Table")).then_some(Encoding::Protobuf),
             YAML => Some(Encoding::Yaml),
             _ => self.is_json().then_some(Encoding::Json),
@@ -100,31 +105,24 @@ impl Clause {
 }
 
 /// The clauses by falling quality, then position; those with q=0 dropped. No header means anything.
-pub(crate) fn clauses(headers: &HeaderMap) -> Vec<Clause> {
-    let texts: Vec<&str> = headers.get_all(ACCEPT).iter().filter_map(|value| value.to_str().ok()).collect();
-    let joined = texts.join(",");
-    let joined = if joined.trim().is_empty() { "*/*".to_owned() } else { joined };
-    let mut clauses: Vec<Clause> = joined.split(',').take(MAX_ACCEPT_CLAUSES).filter_map(clause).collect();
+pub(crate) fn clauses(headers: &HeaderMap) -> Vec<Clause<'_>> {
+    let texts = || headers.get_all(ACCEPT).iter().filter_map(|value| value.to_str().ok());
+    if texts().all(|text| text.trim().is_empty()) {
+        return Vec::from_iter(clause("*/*"));
+    }
+    let mut clauses: Vec<Clause> = texts().flat_map(|text| text.split(',')).take(MAX_ACCEPT_CLAUSES).filter_map(clause).collect();
     clauses.retain(|clause| clause.quality > 0);
     clauses.sort_by_key(|clause| std::cmp::Reverse(clause.quality));
     clauses
 }
 
-fn clause(text: &str) -> Option<Clause> {
-    let mut parts = text.split(';').map(str::trim);
-    let media = parts.next().filter(|media| !media.is_empty())?.to_ascii_lowercase();
-    let mut quality = 1000;
-    let mut parameters = Vec::new();
-    for part in parts {
-        let (key, value) = part.split_once('=').unwrap_or((part, ""));
-        if key.eq_ignore_ascii_case("q") {
-            let parsed: f64 = value.parse().unwrap_or(1.0);
-            quality = (parsed.clamp(0.0, 1.0) * 1000.0) as u32;
-        } else {
-            parameters.push((key.to_ascii_lowercase(), value.trim_matches('"').to_owned()));
-        }
-    }
-    Some(Clause { media, parameters, quality })
+fn clause(text: &str) -> Option<Clause<'_>> {
+    let (media, parameters) = text.split_once(';').unwrap_or((text, ""));
+    let media = Some(media.trim()).filter(|media| !media.is_empty())?;
+    let media = if media.bytes().any(|byte| byte.is_ascii_uppercase()) { media.to_ascii_lowercase().into() } else { media.into() };
+    let clause = Clause { media, parameters, quality: 0 };
+    let quality: f64 = clause.parameter("q").and_then(|text| text.parse().ok()).unwrap_or(1.0);
+    Some(Clause { quality: (quality.clamp(0.0, 1.0) * 1000.0) as u32, ..clause })
 }
 
 /// Chooses the representation of an object answer.

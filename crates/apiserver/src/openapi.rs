@@ -30,7 +30,7 @@ pub(crate) fn v2(headers: &HeaderMap) -> Outcome<Response<Body>> {
     let protobuf = || PROTOBUF.get_or_init(|| Document::new(V2_TYPE, openapi::v2_protobuf().to_vec()));
     let json = || JSON.get_or_init(|| Document::new("application/json", openapi::v2_text().as_bytes().to_vec()));
     for clause in negotiation::clauses(headers) {
-        let document = match clause.media.as_str() {
+        let document = match &*clause.media {
             V2_TYPE | V2_TYPE_AT => protobuf(),
             _ if clause.is_json() => json(),
             _ => continue,

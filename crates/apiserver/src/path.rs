@@ -56,6 +56,9 @@ pub(crate) struct ResourcePath {
 
 /// The legacy prefix `/api/v1/watch/…` or `/apis/G/V/watch/…`: the path that is meant, which is then watched.
 pub(crate) fn legacy_watch(path: &str) -> Option<String> {
+    if !path.contains("/watch/") {
+        return None;
+    }
     let segments: Vec<&str> = path.split('/').collect();
     let place = match *segments.get(1)? {
         "api" => 3,
@@ -71,6 +74,9 @@ pub(crate) fn legacy_watch(path: &str) -> Option<String> {
 /// A path of `proxy`, parted behind that word: the rest is for somebody else, as it was written.
 pub(crate) fn proxied(path: &str) -> Option<(&str, &str)> {
     const WORD: &str = "proxy";
+    if !path.contains(WORD) {
+        return None;
+    }
     let segments: Vec<&str> = path.split('/').take(8).collect();
     let place = match segments[..] {
         ["", "api", "v1", "nodes", _, WORD, ..] => 5,
@@ -89,16 +95,16 @@ pub(crate) fn parse(path: &str) -> Target {
     }
     let trimmed = path.strip_suffix('/').unwrap_or(path);
     let Some(relative) = trimmed.strip_prefix('/') else { return Target::Unknown };
-    let mut segments = Vec::new();
+    let mut segments = Vec::with_capacity(8);
     for raw in relative.split('/') {
         let Ok(decoded) = percent_decode_str(raw).decode_utf8() else { return Target::Unknown };
         // A slash or NUL inside a segment can be part of no name, and must not reach a store key; nor is there anything "here" or "above".
         if matches!(&*decoded, "" | "." | "..") || decoded.contains('/') || decoded.contains('\0') {
             return Target::Unknown;
         }
-        segments.push(decoded.into_owned());
+        segments.push(decoded);
     }
-    let words: Vec<&str> = segments.iter().map(String::as_str).collect();
+    let words: Vec<&str> = segments.iter().map(|segment| &**segment).collect();
     match words.as_slice() {
         ["version"] => Target::Version,
         ["healthz", rest @ ..] => health("healthz", rest),

@@ -67,7 +67,7 @@ impl Answer {
             Content::Shared(stored) => match negotiation::encoding(headers, &stored.object) {
                 Encoding::Protobuf => with_type(self.code, PROTOBUF, stored.protobuf()),
                 Encoding::Yaml => encoded(self.code, &stored.object, headers),
-                Encoding::Json => with_type(self.code, "application/json", [&stored.json()[..], b"\n"].concat().into()),
+                Encoding::Json => with_type(self.code, "application/json", stored.json()),
             },
         };
         warn(response.headers_mut(), &self.warnings);

@@ -90,7 +90,10 @@ const STANDARD_VERBS: &[&str] = &["create", "delete", "deletecollection", "get",
 impl Kind {
     /// `v1` or `batch/v1`.
     pub fn api_version(&self) -> String {
-        if self.group.is_empty() { self.version.into() } else { format!("{}/{}", self.group, self.version) }
+        if self.group.is_empty() { self.version.into() } else { [self.group, "/", self.version].concat() }
+    }
+    fn has_api_version(&self, api_version: &str) -> bool {
+        if self.group.is_empty() { api_version == self.version } else { api_version.split_once('/') == Some((self.group, self.version)) }
     }
     /// `jobs.batch`, `pods`: how messages name the resource.
     pub fn qualified_resource(&self) -> String {
@@ -146,7 +149,7 @@ pub fn by_resource(group: &str, version: &str, plural: &str) -> Option<&'static 
 }
 /// By what a manifest says: apiVersion and kind.
 pub fn by_kind(api_version: &str, kind: &str) -> Option<&'static Kind> {
-    kinds().iter().find(|k| k.kind == kind && k.api_version() == api_version)
+    kinds().iter().find(|k| k.kind == kind && k.has_api_version(api_version))
 }
 
 #[cfg(test)]

@@ -17,30 +17,29 @@ const ALWAYS_THERE: [&str; 5] = ["metadata", "spec", "status", "template", "jobT
 
 /// `subresource`: through which the object was written.
 pub(super) fn fields(kind: &Kind, object: &Value, subresource: &str) -> Value {
-    let mut written = schema::definition(kind.definition).map(|definition| parts(definition, object)).unwrap_or_default();
-    written.retain(|name, _| match name.as_str() {
-        "f:apiVersion" | "f:kind" => false,
-        "f:metadata" => true,
-        "f:status" => subresource == "status" || kind.subresource("status").is_none(),
+    let Some(definition) = schema::definition(kind.definition) else { return Value::Object(Map::new()) };
+    let mut written = parts(definition, object, &|name| match name {
+        "apiVersion" | "kind" | "metadata" => false,
+        "status" => subresource == "status" || kind.subresource("status").is_none(),
         _ => subresource != "status",
     });
-    if let Some(metadata) = written.get_mut("f:metadata").and_then(Value::as_object_mut) {
-        metadata.retain(|name, _| !name.strip_prefix("f:").is_some_and(|name| UNOWNED_METADATA.contains(&name)));
-        if metadata.is_empty() {
-            written.remove("f:metadata");
-        }
+    if let Some(Type::Object(id)) = definition.field("metadata").map(|field| &field.field_type) {
+        let metadata = parts(id.get(), &object["metadata"], &|name| !UNOWNED_METADATA.contains(&name));
+        written.extend((!metadata.is_empty()).then_some(("f:metadata", Value::Object(metadata))));
     }
     Value::Object(written)
 }
 
-/// What is owned of an object that is always there.
-fn parts(definition: &'static Definition, object: &Value) -> Map {
+/// What is owned of an object that is always there. `counts`: which of its fields can be owned.
+fn parts(definition: &'static Definition, object: &Value, counts: &dyn Fn(&str) -> bool) -> Map {
     let mut written = Map::new();
-    for (name, value) in object.as_object().into_iter().flatten() {
+    for (name, value) in object.as_object().into_iter().flatten().filter(|(name, _)| counts(name)) {
         let Some(field) = definition.field(name) else { continue };
         let shape = Shape::of_field(field);
         let part = match &field.field_type {
-            Type::Object(id) if ALWAYS_THERE.contains(&name.as_str()) => Some(parts(id.get(), value)).filter(|part| !part.is_empty()),
+            Type::Object(id) if ALWAYS_THERE.contains(&name.as_str()) => {
+                Some(parts(id.get(), value, &|_| true)).filter(|part| !part.is_empty())
+            }
             Type::List(_) if field.required => value.as_array().filter(|list| !list.is_empty()).map(|_| below(value, shape)),
             _ => Some(whole(value, shape)),
         };

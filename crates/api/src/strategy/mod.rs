@@ -29,7 +29,7 @@ pub const NAMESPACE_FINALIZER: &str = "kubernetes";
 
 /// A time as objects carry it: UTC, whole seconds, `Z`.
 pub fn time(now: Timestamp) -> String {
-    now.strftime("%Y-%m-%dT%H:%M:%SZ").to_string()
+    jiff::fmt::temporal::DateTimePrinter::new().precision(Some(0)).timestamp_to_string(&now)
 }
 
 /// Called after `defaults::apply`, metadata.name, namespace and uid already set. Sets creationTimestamp and generation, empties status,
