@@ -105,6 +105,9 @@ pub async fn run(
     for directory in [paths.logs(), paths.all_volumes(), paths.records()] {
         std::fs::create_dir_all(&directory).map_err(|source| Error::Directory { path: directory, source })?;
     }
+    if let Err(error) = shell::disk::spread(&paths.logs()) {
+        tracing::debug!(%error, "the directories of logs lie side by side");
+    }
     let address = options.registration.address;
     let place = SocketAddr::new(address, options.registration.port);
     let (listener, bound) = server::bind(place).await.map_err(|source| Error::Listen { place, source })?;

@@ -7,6 +7,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use piecework_removal::remove_tree;
+use rustix::fs::{IFlags, ioctl_getflags, ioctl_setflags};
 use tokio::runtime::{Handle, RuntimeFlavor};
 
 /// Runs the work; the error says that it panicked.
@@ -26,6 +27,13 @@ pub async fn names(directory: PathBuf) -> Vec<String> {
         names
     };
     work(read).await.unwrap_or_default()
+}
+
+/// Tells ext4 that the directories in this one have nothing to do with each other, so that it spreads them over the disk. Side by side each
+/// new one would be slower: without a journal it looks at all that were deleted there in the last minutes. Other filesystems may refuse.
+pub fn spread(directory: &Path) -> io::Result<()> {
+    let directory = std::fs::File::open(directory)?;
+    Ok(ioctl_setflags(&directory, ioctl_getflags(&directory)? | IFlags::TOPDIR)?)
 }
 
 /// Removes a directory with all that is in it; one that isn't there is fine.

@@ -194,3 +194,26 @@ async fn a_restarted_agent_gives_the_signal_only_once() {
     assert_eq!(house.runtime.signals(), [(id.clone(), libc::SIGTERM), (id, libc::SIGKILL)]);
     house.stop_agent().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_record_that_is_saved_after_its_pod_has_gone_goes_too() {
+    let mut house = House::new().await;
+    house.runtime.script_default(Behaviour::runs());
+    house.start_agent();
+    let pod = house.create("p", json!({"restartPolicy": "Never"})).await;
+    house.until("p", is("Running")).await;
+    let (record, logs) = (house.paths().record(pod.metadata.uid.as_ref().unwrap()), house.paths().pod_logs(&pod));
+    std::fs::create_dir_all(&logs).unwrap();
+    // A disk that takes as long as the test says: nobody can write into a pipe before it is read.
+    let draft = record.with_extension("draft");
+    nix::unistd::mkfifo(&draft, nix::sys::stat::Mode::S_IRWXU).unwrap();
+    house.api().delete("p", &DeleteParams::default()).await.unwrap();
+    house.until_gone("p").await;
+    // The last of a Pod's files to go.
+    while logs.exists() {
+        tokio::task::yield_now().await;
+    }
+    assert!(std::fs::read_to_string(&draft).unwrap().contains("stopping_since"));
+    house.stop_agent().await;
+    assert!(!record.exists() && !draft.exists());
+}

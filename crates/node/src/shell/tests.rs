@@ -147,8 +147,12 @@ impl House {
         self.config_maps().create(&PostParams::default(), &map).await.unwrap();
     }
 
+    pub(super) fn paths(&self) -> super::paths::Paths {
+        super::paths::Paths::new(self.directory.path().join("node"))
+    }
+
     fn logs(&self, pod: &Pod) -> std::path::PathBuf {
-        super::paths::Paths::new(self.directory.path().join("node")).pod_logs(pod)
+        self.paths().pod_logs(pod)
     }
 }
 
