@@ -3,14 +3,23 @@
 //! In: a verb; `$KUBECONFIG`, or the default server's kubeconfig on this machine. Out: the exit code. Never: the default server when
 //! `$KUBECONFIG` names another.
 
-use std::process::ExitCode;
+use std::{process::ExitCode, time::Duration};
 
 use anyhow::Context;
+use kube::client::{ClientBuilder, retry::RetryPolicy};
+use tower::{buffer::BufferLayer, retry::RetryLayer};
 
 use crate::{
     data_directory,
     kubeconfig::{cluster_of, usual_cluster},
 };
+
+/// How often a verb asks again when the server says that it cannot answer now, as kubectl does. Then the user hears why.
+const BUSY_RETRIES: u32 = 10;
+/// Pauses between these, the first and the longest, where the server names none.
+const BUSY_PAUSES: [Duration; 2] = [Duration::from_millis(50), Duration::from_secs(1)];
+/// Requests of one verb that wait to be sent; further ones wait for a place.
+const QUEUED_REQUESTS: usize = 1024;
 
 pub async fn main(verb: piecework_cli::Verb) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::from(piecework_cli::run_verb(client().await?, verb).await))
@@ -25,6 +34,14 @@ pub async fn client() -> anyhow::Result<kube::Client> {
         Some(file) => cluster_of(&file).await,
         None => usual_cluster().await,
     };
-    let client = cluster.and_then(|cluster| Ok(kube::Client::try_from(cluster)?));
+    let client = cluster.and_then(connect);
     client.context("no server to talk to: start `piecework server` and set KUBECONFIG=DIR/kubeconfig")
+}
+
+/// kube's own retries are made for controllers: they go on in silence for minutes.
+fn connect(mut cluster: kube::Config) -> anyhow::Result<kube::Client> {
+    cluster.default_retry = false;
+    let [first, longest] = BUSY_PAUSES;
+    let retries = RetryLayer::new(RetryPolicy::new(first, longest, BUSY_RETRIES, true)?);
+    Ok(ClientBuilder::try_from(cluster)?.with_layer(&BufferLayer::new(QUEUED_REQUESTS)).with_layer(&retries).build())
 }
