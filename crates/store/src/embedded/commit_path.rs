@@ -10,7 +10,6 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 
 use super::committer::{Committer, Reply, Request};
 use super::options::{CommitMode, QUEUED_REQUESTS};
-use super::right_of_way::{RightOfWay, let_others_finish};
 use crate::error::Error;
 use crate::model::{Committed, Revision, Transaction};
 
@@ -24,14 +23,12 @@ pub(super) struct CommitterThread {
     requests: mpsc::Sender<Request>,
     /// Bounds the queue: a request holds a slot until the committer takes it.
     slots: Arc<Semaphore>,
-    right_of_way: RightOfWay,
     thread: Option<JoinHandle<()>>,
 }
 
 impl CommitterThread {
     fn start(committer: Committer) -> Result<Self, Error> {
         let (requests, queue) = mpsc::channel();
-        let right_of_way = RightOfWay::new(committer.clock());
         let thread = std::thread::Builder::new()
             .name("store-committer".into())
             .spawn(move || {
@@ -39,14 +36,13 @@ impl CommitterThread {
                 committer.run(&queue)
             })
             .map_err(|cause| Error::backend("start the committer", cause))?;
-        Ok(CommitterThread { requests, slots: Arc::new(Semaphore::new(QUEUED_REQUESTS)), right_of_way, thread: Some(thread) })
+        Ok(CommitterThread { requests, slots: Arc::new(Semaphore::new(QUEUED_REQUESTS)), thread: Some(thread) })
     }
 
     async fn submit<T>(&self, request: impl FnOnce(Reply<T>, OwnedSemaphorePermit) -> Request) -> Result<T, Error> {
         let slot = Arc::clone(&self.slots).acquire_owned().await.map_err(|_| Error::Closed)?;
         let (reply, answer) = oneshot::channel();
         self.requests.send(request(reply, slot)).map_err(|_| Error::Closed)?;
-        self.right_of_way.offer(|| QUEUED_REQUESTS - self.slots.available_permits(), std::thread::yield_now);
         answer.await.map_err(|_| Error::Closed)?
     }
 
@@ -57,6 +53,18 @@ impl CommitterThread {
         }
         // A committer that ended before it saw the request had been closed already.
         answer.await.unwrap_or(Ok(()))
+    }
+}
+
+/// The calling thread keeps its share of the processors, but pushes nobody aside when it wakes up. A free processor takes it at once. If
+/// there is none, those who are preparing more writes finish first, and one sync serves them all: with a third of the syncs a busy server
+/// gets a fifth more done (docs/performance.md).
+fn let_others_finish() {
+    // SAFETY: all zeros are a valid `sched_param`, which is only read. Where the call is refused the thread stays as it is.
+    unsafe {
+        if libc::sched_getscheduler(0) == libc::SCHED_OTHER {
+            libc::sched_setscheduler(0, libc::SCHED_BATCH, &std::mem::zeroed());
+        }
     }
 }
 

@@ -14,8 +14,7 @@ use super::checkpoint::Checkpoints;
 use super::database::{Database, Group};
 use super::group_sizes::GroupSizes;
 use super::options::{
-    CHECKPOINT_BYTES, EmbeddedOptions, GROUP_BYTES, GROUP_TRANSACTIONS, MonotonicClock, RELAXED_SYNC_DELAY, RELAXED_UNSYNCED,
-    RESERVED_REVISIONS,
+    CHECKPOINT_BYTES, EmbeddedOptions, GROUP_BYTES, GROUP_TRANSACTIONS, RELAXED_SYNC_DELAY, RELAXED_UNSYNCED, RESERVED_REVISIONS,
 };
 use super::outage::Outage;
 use super::staging::{Staged, Staging};
@@ -114,10 +113,6 @@ impl Committer {
 
     pub(super) fn group_sizes(&self) -> Arc<GroupSizes> {
         Arc::clone(&self.group_sizes)
-    }
-
-    pub(super) fn clock(&self) -> MonotonicClock {
-        Arc::clone(&self.options.clock)
     }
 
     /// Works until told to close, or until every handle is gone.

@@ -14,7 +14,6 @@ mod log_room;
 mod options;
 mod outage;
 mod past;
-mod right_of_way;
 mod staging;
 
 #[cfg(test)]
