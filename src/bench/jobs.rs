@@ -6,7 +6,7 @@ use std::{collections::BTreeMap, time::Duration};
 
 use anyhow::{Context, bail};
 use futures::{StreamExt, TryStreamExt};
-use k8s_openapi::api::batch::v1::Job;
+use k8s_openapi::api::{batch::v1::Job, core::v1::ResourceQuota};
 use kube::{
     Api,
     api::{PostParams, WatchEvent, WatchParams},
@@ -69,6 +69,11 @@ async fn follow(jobs: &Api<Job>, mut version: String, wanted: usize, look: &mut 
 pub async fn one(fleet: &Fleet, options: &JobOptions) -> anyhow::Result<Vec<Figure>> {
     let jobs: Api<Job> = Api::default_namespaced(fleet.client().await?);
     let job = job("one", options.completions, options.parallelism, "Indexed")?;
+    if options.quota {
+        let quota = json!({"metadata": {"name": "all"}, "spec": {"hard": {"pods": options.completions.to_string()}}});
+        let quotas: Api<ResourceQuota> = Api::default_namespaced(fleet.client().await?);
+        quotas.create(&PostParams::default(), &serde_json::from_value(quota)?).await?;
+    }
     let (mut largest_status, mut peak_halfway) = (0, None);
     let mut look = |job: &Job| {
         largest_status = largest_status.max(serde_json::to_vec(&job.status).map_or(0, |text| text.len()));
@@ -84,7 +89,8 @@ pub async fn one(fleet: &Fleet, options: &JobOptions) -> anyhow::Result<Vec<Figu
     if status.succeeded != Some(options.completions) {
         bail!("counted {:?} of {}", status.succeeded, options.completions);
     }
-    let what = format!("one Indexed Job, {} completions, parallelism {}", options.completions, options.parallelism);
+    let under = if options.quota { ", under a quota" } else { "" };
+    let what = format!("one Indexed Job, {} completions, parallelism {}{under}", options.completions, options.parallelism);
     Ok(vec![
         Figure::new(format!("{what}: create to Complete"), time.as_secs_f64(), "s"),
         Figure::new(format!("{what}: rate"), rate(f64::from(options.completions), time), "Pods/s"),

@@ -60,6 +60,9 @@ pub struct JobOptions {
     pub completions: i32,
     #[arg(long, default_value_t = 500)]
     pub parallelism: i32,
+    /// Under a ResourceQuota with room for all Pods, which is charged for each.
+    #[arg(long)]
+    pub quota: bool,
     #[command(flatten)]
     pub nodes: NodesOptions,
     #[command(flatten)]

@@ -282,10 +282,9 @@ async fn store(review: &Review<'_>, mut object: Value, turn: Option<&Op>) -> Res
         }
         capacity::check(state, by, &key, Growth::NewObject)?;
         let mut ops = vec![Op::Put { key: key.clone(), expect: Expect::Absent, value: value.clone() }];
-        ops.extend(charge.ops.iter().cloned());
         ops.extend(turn.cloned());
         let announced = state.decoded.announce(kind, &value, object);
-        match state.store.commit(Transaction { ops, relaxed: keys::relaxed(kind) }).await {
+        match charge.commit(&*state.store, Transaction { ops, relaxed: keys::relaxed(kind) }).await {
             Ok(committed) => return Ok(announced.stored(&key, committed.revision)),
             Err(StoreError::Conflict { key: other, .. }) if &*other == admission::SERVICE_TURN => return Err(Lost::Turn),
             Err(StoreError::Conflict { key: other, .. }) if other != key => object = announced.refused(),

@@ -117,8 +117,7 @@ pub(crate) async fn remove(
         };
         let change = quota::Change { kind, namespace, asked: name, old: Some(&after).filter(|_| removed), new: None };
         let charge = quota::charge(state, change).await?;
-        let ops = std::iter::once(op).chain(charge.ops.iter().cloned()).collect();
-        match state.store.commit(Transaction { ops, relaxed: keys::relaxed(kind) }).await {
+        match charge.commit(&*state.store, Transaction { ops: vec![op], relaxed: keys::relaxed(kind) }).await {
             Ok(committed) => {
                 keys::set_revision(&mut after, committed.revision);
                 return Ok(Deleted { object: after, removed, warnings });

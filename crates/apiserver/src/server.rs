@@ -12,7 +12,7 @@ use tokio::{net::TcpListener, sync::watch};
 
 use crate::{
     access::{self, Access},
-    admission::{NodeLossTolerations, quota::Turns},
+    admission::{NodeLossTolerations, quota_turns::Turns},
     audit::AuditLog,
     authentication::{Caller, Identity},
     bootstrap,

@@ -18,7 +18,7 @@ use tokio::sync::watch;
 
 use crate::{
     access::Access,
-    admission::{NodeLossTolerations, quota::Turns},
+    admission::{NodeLossTolerations, quota_turns::Turns},
     audit::AuditLog,
     authentication::Identity,
     clock::Clock,

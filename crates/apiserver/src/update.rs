@@ -188,7 +188,7 @@ pub(crate) async fn write(
         let after = Some(&new).filter(|_| !gone);
         let change = quota::Change { kind: write.kind, namespace: write.namespace, asked: write.name, old: Some(old), new: after };
         let charge = quota::charge(state, change).await?;
-        let ops = std::iter::once(op).chain(charge.ops.iter().cloned()).chain(turn.iter().map(|turn| turn.op.clone())).collect();
+        let ops = std::iter::once(op).chain(turn.iter().map(|turn| turn.op.clone())).collect();
         let written = match &value {
             Some(value) => Written::Put(state.decoded.announce(write.kind, value, new)),
             None => {
@@ -197,7 +197,7 @@ pub(crate) async fn write(
                 Written::Removed(new)
             }
         };
-        match state.store.commit(Transaction { ops, relaxed: keys::relaxed(write.kind) }).await {
+        match charge.commit(&*state.store, Transaction { ops, relaxed: keys::relaxed(write.kind) }).await {
             Ok(committed) => return Ok((written.done(&key, committed.revision), warnings)),
             Err(StoreError::Conflict { key: other, actual }) if *other == *key => entry = actual,
             Err(StoreError::Conflict { .. }) => entry = state.store.get(&key).await?.0,

@@ -23,6 +23,11 @@ pub trait Store: Send + Sync + 'static {
     async fn list(&self, prefix: &str, start: Option<&str>, limit: usize, at: Option<Revision>) -> Result<Page, Error>;
     /// Applies the transaction. Dropping the future after its first poll does not undo the write.
     async fn commit(&self, transaction: Transaction) -> Result<Committed, Error>;
+    /// Whether transactions that are under way together are as a rule applied in the order of their first polls. Then it pays to send one
+    /// that builds on another (`Expect::Value`) without waiting for that. Nothing but speed may depend on it.
+    fn keeps_order(&self) -> bool {
+        false
+    }
     /// Changes to keys beginning with `prefix` after revision `after`. A slow receiver never blocks writers: past a named limit it gets
     /// `Compacted`.
     async fn watch(&self, prefix: &str, after: Revision) -> Result<Watch, Error>;

@@ -21,12 +21,25 @@ pub struct Entry {
 }
 
 /// What a write demands of the key's present state.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Expect {
     Anything,
     Absent,
     /// The key exists and its `mod_revision` is this one.
     Revision(Revision),
+    /// The key exists and holds these bytes: for a write that builds on one whose revision is not known yet.
+    Value(Bytes),
+}
+
+impl Expect {
+    pub(crate) fn is_met_by(&self, present: Option<&Entry>) -> bool {
+        match self {
+            Expect::Anything => true,
+            Expect::Absent => present.is_none(),
+            Expect::Revision(revision) => present.is_some_and(|entry| entry.mod_revision == *revision),
+            Expect::Value(value) => present.is_some_and(|entry| entry.value == *value),
+        }
+    }
 }
 
 #[derive(Debug, Clone)]
@@ -50,9 +63,9 @@ impl Op {
         }
     }
 
-    pub fn expect(&self) -> Expect {
+    pub fn expect(&self) -> &Expect {
         match self {
-            Op::Put { expect, .. } | Op::Delete { expect, .. } => *expect,
+            Op::Put { expect, .. } | Op::Delete { expect, .. } => expect,
         }
     }
 }

@@ -32,6 +32,7 @@ fn op() -> impl Strategy<Value = Op> {
         4 => Just(Expect::Anything),
         2 => Just(Expect::Absent),
         3 => (1u64..12).prop_map(Expect::Revision),
+        2 => (0u8..3).prop_map(|value| Expect::Value(vec![value].into())),
     ];
     (0..KEYS.len(), expect, prop::option::weighted(0.7, 0u8..3)).prop_map(|(key, expect, value)| {
         let key: Arc<str> = KEYS[key].into();
@@ -86,7 +87,8 @@ impl Model {
             let met = match op.expect() {
                 Expect::Anything => true,
                 Expect::Absent => previous.is_none(),
-                Expect::Revision(wanted) => previous.map(|e| e.mod_revision) == Some(wanted),
+                Expect::Revision(wanted) => previous.map(|e| e.mod_revision) == Some(*wanted),
+                Expect::Value(wanted) => previous.map(|e| &e.value) == Some(wanted),
             };
             if !met {
                 return Err(op.key().clone());

@@ -14,6 +14,7 @@ mod pod_ranges;
 mod pod_security;
 mod priorities;
 pub(crate) mod quota;
+pub(crate) mod quota_turns;
 mod service_account;
 mod storage;
 mod token_secret;

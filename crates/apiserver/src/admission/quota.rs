@@ -2,7 +2,7 @@
 //!
 //! In: an object before and after a write. Out: the writes to `status.used` of the quotas that count it, for the same transaction, or 403.
 //! Never: a charge that is committed without its object, or an object without its charge: concurrent writers cannot overshoot.
-//! Writers that change what a namespace uses take turns (they would only make each other's transactions fail); others never wait.
+//! Writers that change what a namespace uses take turns (`quota_turns`); others never wait.
 
 use std::sync::Arc;
 
@@ -16,29 +16,10 @@ use piecework_api::{
     status::Status,
 };
 use piecework_json::Value;
-use piecework_store::{Expect, Op};
-use tokio::sync::{Mutex, MutexGuard};
+use piecework_store::Expect;
 
+use super::quota_turns::{Charge, Charged, Turn};
 use crate::{decoded::Decoded, failure::Outcome, keys, state::State};
-
-/// Namespaces whose writers share one turn.
-pub const QUOTA_TURNS: usize = 64;
-
-/// Whose turn it is, by namespace.
-pub(crate) struct Turns([Mutex<()>; QUOTA_TURNS]);
-
-impl Default for Turns {
-    fn default() -> Self {
-        Turns(std::array::from_fn(|_| Mutex::new(())))
-    }
-}
-
-impl Turns {
-    fn of(&self, namespace: &str) -> &Mutex<()> {
-        let sum = namespace.bytes().fold(0usize, |sum, byte| sum.wrapping_mul(31).wrapping_add(usize::from(byte)));
-        &self.0[sum % QUOTA_TURNS]
-    }
-}
 
 /// What a write does to one object.
 #[derive(Clone, Copy)]
@@ -57,13 +38,6 @@ impl Change<'_> {
     }
 }
 
-/// Writes that must be committed together with the object, while this value lives.
-#[derive(Default)]
-pub(crate) struct Charge<'a> {
-    pub(crate) ops: Vec<Op>,
-    _turn: Option<MutexGuard<'a, ()>>,
-}
-
 /// Charges every quota of the namespace. 403 when one of them has no room.
 pub(crate) async fn charge<'s>(state: &'s State, change: Change<'_>) -> Outcome<Charge<'s>> {
     let Some(namespace) = change.namespace.filter(|_| change.kind.kind != "Event") else { return Ok(Charge::default()) };
@@ -79,19 +53,35 @@ pub(crate) async fn charge<'s>(state: &'s State, change: Change<'_>) -> Outcome<
     if !found.iter().any(|quota| concerns(quota)) {
         return Ok(Charge::default());
     }
-    let turn = state.quota_turns.of(namespace).lock().await;
-    let mut ops = Vec::new();
+    let mut turn = state.quota_turns.take(namespace).await;
+    if turn.follows_another() {
+        let found = quotas(state, namespace).await?;
+        let charged = found.iter().filter(|quota| concerns(quota)).map(|quota| on_top(&turn, &quota.object, change)).collect();
+        if let Some(charged) = charged {
+            return Ok(turn.charge(charged).await);
+        }
+    }
+    // Only what is stored can be a reason to refuse: a charge that is under way may fail.
+    turn.settle().await;
+    let mut charged = Vec::new();
     for found in quotas(state, namespace).await?.iter().filter(|quota| concerns(quota)) {
         let mut quota = found.object.clone();
+        let revision = meta::resource_version(&quota).parse().map_err(|_| Status::internal("a stored quota without resourceVersion"))?;
         if !quota::counted(&quota) {
             quota["status"] = quota::status(&quota, &count(state, &quota, namespace).await?);
         }
-        let used = quota::charge(&quota, change.kind, change.old, change.new).map_err(refused)?;
-        if let Some(used) = used {
-            ops.push(write(&quota, &used)?);
+        if let Some(used) = quota::charge(&quota, change.kind, change.old, change.new).map_err(refused)? {
+            charged.push(write(&quota, Expect::Revision(revision), &used)?);
         }
     }
-    Ok(Charge { ops, _turn: Some(turn) })
+    Ok(turn.charge(charged).await)
+}
+
+/// The quota charged once more, where a charge of it is under way and leaves room.
+fn on_top(turn: &Turn<'_>, quota: &Value, change: Change<'_>) -> Option<Charged> {
+    let last = turn.under_way(&key(quota))?;
+    let used = quota::charge(&last.quota, change.kind, change.old, change.new).ok()??;
+    write(&last.quota, Expect::Value(last.value.clone()), &used).ok()
 }
 
 async fn quotas(state: &State, namespace: &str) -> Outcome<Vec<Arc<Decoded>>> {
@@ -103,17 +93,19 @@ fn is_itself(change: Change<'_>, quota: &Value) -> bool {
     change.kind.kind == "ResourceQuota" && change.name() == meta::name(quota)
 }
 
-fn write(quota: &Value, used: &Amounts) -> Outcome<Op> {
-    let Some(kind) = kinds::by_kind("v1", "ResourceQuota") else { return Err(Status::internal("no kind ResourceQuota").into()) };
+fn key(quota: &Value) -> String {
+    let kind = kinds::by_kind("v1", "ResourceQuota").expect("quotas are served");
+    keys::object(kind, Some(meta::namespace(quota)), meta::name(quota))
+}
+
+fn write(quota: &Value, expect: Expect, used: &Amounts) -> Outcome<Charged> {
     let mut next = quota.clone();
     next["status"] = quota::status(quota, used);
     // The controller says what is enforced when the limits change; until then the old ones are shown.
     if quota["status"]["hard"].is_object() {
         next["status"]["hard"] = quota["status"]["hard"].clone();
     }
-    let revision = meta::resource_version(quota).parse().map_err(|_| Status::internal("a stored quota without resourceVersion"))?;
-    let key = keys::object(kind, Some(meta::namespace(quota)), meta::name(quota));
-    Ok(Op::Put { key: key.into(), expect: Expect::Revision(revision), value: keys::encode(&next)? })
+    Ok(Charged { key: key(quota).into(), expect, value: keys::encode(&next)?, quota: next })
 }
 
 /// What a quota that nobody has counted yet would show.

@@ -30,6 +30,44 @@ async fn concurrent_creations_do_not_overshoot() {
     assert_eq!(used(&server, "count/configmaps").await, "1");
 }
 
+/// Creates Pods of these names under a quota of four, one of which `first` takes. The store's thread stands still until all requests have
+/// come as far as they can. Out: their codes, what is used then, and how many syncs they took.
+async fn created_at_once(names: &[&str]) -> (Vec<u16>, String, usize) {
+    let gate = Arc::new(Mutex::new(()));
+    let passed = gate.clone();
+    let clock = Arc::new(move || passed.lock().map(|_open| std::time::Duration::ZERO).unwrap());
+    let server = server_with(EmbeddedOptions { clock, ..EmbeddedOptions::default() }).await;
+    limited(&server, json!({"pods": "4"})).await;
+    server.post(PODS, &pod("first")).await.expect(201);
+    let syncs = || -> usize {
+        let metrics = server.store.metrics();
+        metrics.lines().find_map(|line| line.split_once("_count ")?.1.parse().ok()).unwrap()
+    };
+    let before = syncs();
+    let requests = futures::future::join_all(names.iter().map(|name| async { server.post(PODS, &pod(name)).await.code }));
+    let mut requests = tokio::task::unconstrained(requests);
+    {
+        let _closed = gate.lock().unwrap();
+        assert!(futures::FutureExt::now_or_never(&mut requests).is_none());
+    }
+    (requests.await, used(&server, "pods").await, syncs() - before)
+}
+
+#[tokio::test]
+async fn charges_share_a_sync() {
+    let (codes, used, syncs) = created_at_once(&["a", "b", "c", "d"]).await;
+    assert_eq!((codes, used.as_str()), (vec![201, 201, 201, 403], "4"));
+    // The first may have been alone.
+    assert!(syncs <= 2, "{syncs}");
+}
+
+/// `b` has built on a charge that fails, and `c` finds no room while that is under way.
+#[tokio::test]
+async fn a_charge_that_fails_takes_nobodys_room() {
+    let (codes, used, _) = created_at_once(&["a", "first", "b", "c"]).await;
+    assert_eq!((codes, used.as_str()), (vec![201, 409, 201, 201], "4"));
+}
+
 #[tokio::test]
 async fn a_quota_of_memory_alone_refuses_pods_that_do_not_state_any() {
     let server = server().await;

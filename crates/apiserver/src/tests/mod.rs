@@ -79,8 +79,12 @@ impl Reply {
 }
 
 pub(super) async fn server() -> Server {
+    server_with(EmbeddedOptions::default()).await
+}
+
+async fn server_with(store: EmbeddedOptions) -> Server {
     let dir = tempfile::tempdir().unwrap();
-    let store = EmbeddedStore::open(&dir.path().join("store"), EmbeddedOptions::default()).unwrap();
+    let store = EmbeddedStore::open(&dir.path().join("store"), store).unwrap();
     let pki = Pki::open(dir.path()).unwrap();
     let now = Arc::new(Mutex::new("2026-01-01T00:00:00Z".parse::<Timestamp>().unwrap()));
     let reader = now.clone();

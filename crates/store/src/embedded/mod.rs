@@ -136,6 +136,10 @@ impl Store for EmbeddedStore {
         self.commits.commit(transaction).await
     }
 
+    fn keeps_order(&self) -> bool {
+        true
+    }
+
     async fn watch(&self, prefix: &str, after: Revision) -> Result<Watch, Error> {
         let mut memory = self.memory.write();
         let live = memory.watch(prefix, after)?;

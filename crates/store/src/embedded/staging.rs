@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use crate::error::Error;
 use crate::memory::Memory;
-use crate::model::{Change, Committed, Entry, Expect, Op, Revision, Transaction};
+use crate::model::{Change, Committed, Entry, Op, Revision, Transaction};
 use crate::recorded::{Recorded, Stored};
 
 /// The outcome of a group: `changes` in order, and the counters after it.
@@ -97,12 +97,8 @@ fn distinct(transaction: &Transaction) -> Result<(), Error> {
 }
 
 fn check(op: &Op, present: Option<&Stored>) -> Result<(), Error> {
-    let holds = match op.expect() {
-        Expect::Anything => true,
-        Expect::Absent => present.is_none(),
-        Expect::Revision(revision) => present.is_some_and(|stored| stored.entry.mod_revision == revision),
-    };
-    if holds { Ok(()) } else { Err(Error::Conflict { key: op.key().clone(), actual: present.map(|stored| stored.entry.clone()) }) }
+    let present = present.map(|stored| &stored.entry);
+    if op.expect().is_met_by(present) { Ok(()) } else { Err(Error::Conflict { key: op.key().clone(), actual: present.cloned() }) }
 }
 
 fn changes(op: &Op, present: Option<&Stored>) -> bool {

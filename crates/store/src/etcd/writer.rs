@@ -17,7 +17,7 @@ use super::read_index::look;
 use super::shared::{Expected, Shared};
 use super::wire::{self, Request, RequestOp, ResponseOp, TxnRequest, TxnResponse};
 use crate::error::Error;
-use crate::model::{Committed, Entry, Expect, Op, Revision, Transaction};
+use crate::model::{Committed, Entry, Op, Revision, Transaction};
 
 /// State of the keys of a transaction.
 type States = BTreeMap<Arc<str>, Option<Entry>>;
@@ -33,12 +33,7 @@ enum Decision {
 
 fn decide(ops: &[Op], states: &States) -> Decision {
     let state = |op: &Op| states.get(op.key()).and_then(Option::as_ref);
-    let fails = |op: &&Op| match op.expect() {
-        Expect::Anything => false,
-        Expect::Absent => state(op).is_some(),
-        Expect::Revision(revision) => state(op).is_none_or(|entry| entry.mod_revision != revision),
-    };
-    if let Some(op) = ops.iter().find(fails) {
+    if let Some(op) = ops.iter().find(|op| !op.expect().is_met_by(state(op))) {
         return Decision::Conflict(op.key().clone());
     }
     let changes = |op: &Op| match op {
