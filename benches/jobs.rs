@@ -11,10 +11,17 @@ mod support;
 use support::Row;
 
 /// Measured in every round.
-const SHORT: [&[&str]; 2] = [&["job", "--completions=10000"], &["jobs", "--jobs=10000"]];
+const SHORT: [&[&str]; 3] = [&["job", "--completions=10000"], &["job", "--completions=10000", "--quota"], &["jobs", "--jobs=10000"]];
 /// Measured once: each takes minutes.
-const LONG: [&[&str]; 4] =
-    [&["job", "--completions=100000"], &["job", "--completions=1000000"], &["footprint", "--jobs=100000", "--nodes=1"], &["overload"]];
+const LONG: [&[&str]; 6] = [
+    &["job", "--completions=100000"],
+    &["job", "--completions=1000000"],
+    &["footprint", "--jobs=100000", "--nodes=1"],
+    &["overload"],
+    // Until the store is full, and over thousands of connections.
+    &["overload", "--store-limit=128Mi"],
+    &["overload", "--requests=100"],
+];
 
 fn main() {
     let rounds = (0..support::setting("BENCH_ROUNDS", 5)).flat_map(|_| SHORT);

@@ -6,6 +6,7 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use anyhow::{Context, bail, ensure};
+use http::{HeaderValue, header::USER_AGENT};
 use k8s_openapi::api::{
     batch::v1::Job,
     core::v1::{ConfigMap, Node},
@@ -31,12 +32,12 @@ pub async fn run(fleet: &Fleet, options: &OverloadOptions) -> anyhow::Result<Vec
     let end = Instant::now() + Duration::from_secs(options.seconds.into());
     let mut flood = JoinSet::new();
     for client in 0..options.clients {
-        let maps: Api<ConfigMap> = Api::default_namespaced(without_retries(fleet).await?);
+        let maps: Api<ConfigMap> = Api::default_namespaced(client_of(fleet, "flood").await?);
         for stream in 0..options.requests {
             flood.spawn(create(maps.clone(), format!("flood-{client}-{stream}"), end));
         }
     }
-    let own = without_retries(fleet).await?;
+    let own = client_of(fleet, "somebody-else").await?;
     let (looked, worked) = tokio::join!(look(Api::all(own.clone()), end), work(Api::default_namespaced(own.clone()), end));
     let (mut created, mut put_off) = (0, 0);
     while let Some(task) = flood.join_next().await {
@@ -47,7 +48,9 @@ pub async fn run(fleet: &Fleet, options: &OverloadOptions) -> anyhow::Result<Vec
     let maps = Api::<ConfigMap>::default_namespaced(own);
     let there = maps.list_metadata(&ListParams::default()).await?.items.iter().filter(|map| is_flood(map.metadata.name.as_deref())).count();
     ensure!(there >= created, "{created} objects were acknowledged, {there} are there");
-    let what = format!("{} clients with {} requests each at once, for {} s", options.clients, options.requests, options.seconds);
+    let OverloadOptions { clients, requests, seconds, servers, .. } = options;
+    let what =
+        format!("{clients} clients with {requests} requests each at once, {seconds} s, store of {} MiB", servers.store.store_limit >> 20);
     let at = |times: &mut Vec<f64>, share: f64| {
         times.sort_by(f64::total_cmp);
         times.get(((times.len().saturating_sub(1)) as f64 * share) as usize).copied().unwrap_or_default()
@@ -63,9 +66,11 @@ pub async fn run(fleet: &Fleet, options: &OverloadOptions) -> anyhow::Result<Vec
     ])
 }
 
-/// The library would ask again after a 429 by itself, and none would be counted.
-async fn without_retries(fleet: &Fleet) -> anyhow::Result<kube::Client> {
+/// All are the same user, as where one kubeconfig is handed around.
+async fn client_of(fleet: &Fleet, program: &'static str) -> anyhow::Result<kube::Client> {
     let mut cluster = fleet.cluster().await?;
+    cluster.headers.push((USER_AGENT, HeaderValue::from_static(program)));
+    // The library would ask again after a 429 by itself, and none would be counted.
     cluster.default_retry = false;
     Ok(kube::Client::try_from(cluster)?)
 }

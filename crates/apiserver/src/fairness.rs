@@ -1,13 +1,13 @@
 //! Seats for requests from other machines and processes, so that many clients, or one with many requests, neither exhaust the server nor
 //! keep others waiting.
 //!
-//! In: whose request it is, its body. Out: a seat, at once or in turn: connections take turns, and each connection's requests keep their
-//! order. 429 with `Retry-After` where more wait than the limits name. Never: a seat for what lasts (watches, logs, streams); a wait of the
-//! components in this process, or of a health check. Nodes have seats of their own: a flood of work must not make them look lost. So have
-//! reads, which never wait for the disk or for a quota's turn.
+//! In: whose request it is, its body. Out: a seat, at once or in turn: users take turns, within a user's turns the programs, within a
+//! program's its connections. 429 with `Retry-After` where more wait than the limits name. Never: a seat for what lasts (watches, logs,
+//! streams); a wait of the components in this process, or of a health check. Nodes have seats of their own: a flood of work must not make
+//! them look lost. So have reads, which never wait for the disk or for a quota's turn.
 
 use std::{
-    collections::{HashMap, VecDeque},
+    hash::{BuildHasher, BuildHasherDefault, DefaultHasher},
     net::SocketAddr,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::Duration,
@@ -15,6 +15,7 @@ use std::{
 
 use axum::body::Body;
 use bytes::Bytes;
+use http::{HeaderMap, header::USER_AGENT};
 use piecework_api::status::Status;
 use tokio::sync::oneshot;
 
@@ -23,10 +24,11 @@ use crate::{
     authentication::Identity,
     body,
     failure::{Failure, Outcome},
+    fair_queue::FairQueue,
     path::Target,
     state::Exchange,
     verb::Verb,
-    waiting_bodies::WaitingBodies,
+    waiting_bodies::{WaitingBodies, sender},
 };
 
 /// Writes that are worked on at the same time, reads, and requests of nodes: so many of each. Enough for writers to share their syncs.
@@ -51,20 +53,29 @@ pub(crate) struct Fairness {
     arrived_from_nodes: WaitingBodies,
 }
 
+/// Whose request it is: user, program, connection. Turns by connection alone would favour who opens many, as HTTP/1.1 clients do; by user
+/// alone, a `kubectl get` would wait behind a script with the same kubeconfig.
+type Flow = [u64; 3];
+
+fn flow(caller: &Identity, from: SocketAddr, headers: &HeaderMap) -> Flow {
+    let program = BuildHasherDefault::<DefaultHasher>::default().hash_one((from.ip(), headers.get(USER_AGENT)));
+    [sender(caller), program, from.port().into()]
+}
+
 fn full() -> Failure {
     Status::too_many_requests("Too many requests, please try again later.", FULL_RETRY_SECONDS).into()
 }
 
 impl Fairness {
     /// `from`: None for components of this process, which need none.
-    async fn seat(&self, from: Option<SocketAddr>, caller: &Identity, reads: bool) -> Outcome<Option<Seat>> {
+    async fn seat(&self, from: Option<SocketAddr>, caller: &Identity, headers: &HeaderMap, reads: bool) -> Outcome<Option<Seat>> {
         let Some(from) = from else { return Ok(None) };
         let seats = match reads {
             _ if nodes::name_of(caller).is_some() => &self.nodes,
             true => &self.reads,
             false => &self.writes,
         };
-        match tokio::time::timeout(SEAT_PATIENCE, Seats::take(seats, from)).await {
+        match tokio::time::timeout(SEAT_PATIENCE, Seats::take(seats, flow(caller, from, headers))).await {
             Ok(Some(seat)) => Ok(Some(seat)),
             Ok(None) | Err(_) => Err(full()),
         }
@@ -79,7 +90,7 @@ impl Exchange {
             _ => false,
         };
         if works && matches!(verb, Verb::Get | Verb::List) {
-            self.keep(self.state.fairness.seat(self.peer, &self.caller, true).await?);
+            self.keep(self.state.fairness.seat(self.peer, &self.caller, &self.headers, true).await?);
         }
         Ok(())
     }
@@ -92,7 +103,7 @@ impl Exchange {
         let mut arrived = self.peer.map(|_| all.begin(&self.caller));
         let charge = |bytes| if arrived.as_mut().is_none_or(|arrived| arrived.add(bytes)) { Ok(()) } else { Err(full()) };
         let bytes = body::read(body, charge).await?;
-        self.keep(fairness.seat(self.peer, &self.caller, false).await?);
+        self.keep(fairness.seat(self.peer, &self.caller, &self.headers, false).await?);
         Ok(bytes)
     }
 
@@ -109,15 +120,12 @@ struct Seats(Mutex<Queues>);
 
 struct Queues {
     free: usize,
-    waiting: usize,
-    /// Connections with waiting requests, each once, in the order of their turns.
-    turns: VecDeque<SocketAddr>,
-    queues: HashMap<SocketAddr, VecDeque<oneshot::Sender<()>>>,
+    waiting: FairQueue<oneshot::Sender<()>>,
 }
 
 impl Default for Seats {
     fn default() -> Self {
-        Seats(Mutex::new(Queues { free: SEATS, waiting: 0, turns: VecDeque::new(), queues: HashMap::new() }))
+        Seats(Mutex::new(Queues { free: SEATS, waiting: FairQueue::default() }))
     }
 }
 
@@ -133,7 +141,7 @@ impl Drop for Seat {
 /// A request in its queue. One that is given up leaves it, or hands on the seat that it was called to.
 struct Waiting<'a> {
     seats: &'a Seats,
-    from: SocketAddr,
+    flow: Flow,
     called: oneshot::Receiver<()>,
 }
 
@@ -143,65 +151,38 @@ impl Drop for Waiting<'_> {
         if self.called.try_recv().is_ok() {
             self.seats.pass_on();
         } else {
-            self.seats.leave(self.from);
+            self.seats.lock().waiting.retain(&self.flow, |call| !call.is_closed());
         }
     }
 }
 
 impl Seats {
     /// None: too many wait.
-    async fn take(seats: &Arc<Self>, from: SocketAddr) -> Option<Seat> {
+    async fn take(seats: &Arc<Self>, flow: Flow) -> Option<Seat> {
         let mut waiting = {
             let mut state = seats.lock();
             if state.free > 0 {
                 state.free -= 1;
                 return Some(Seat(Arc::clone(seats)));
             }
-            // Whoever asks for little is not sent away because others ask for much.
-            if state.waiting >= WAITING_REQUESTS && state.queues.contains_key(&from) {
+            // Whoever asks for little is not sent away because others ask for much. And a connection that waits costs no time, while one
+            // that is refused may ask again at once (docs/performance.md).
+            if state.waiting.len() >= WAITING_REQUESTS && state.waiting.has_any_of(&flow) {
                 return None;
             }
             let (call, called) = oneshot::channel();
-            let queue = state.queues.entry(from).or_default();
-            let first = queue.is_empty();
-            queue.push_back(call);
-            if first {
-                state.turns.push_back(from);
-            }
-            state.waiting += 1;
-            Waiting { seats, from, called }
+            state.waiting.push(&flow, call);
+            Waiting { seats, flow, called }
         };
         // Whoever calls has counted the seat as taken; the sender is only dropped with the server.
         (&mut waiting.called).await.ok().map(|()| Seat(Arc::clone(seats)))
     }
 
-    /// Forgets the requests of a connection that were given up.
-    fn leave(&self, from: SocketAddr) {
-        let mut state = self.lock();
-        let Some(queue) = state.queues.get_mut(&from) else { return };
-        let before = queue.len();
-        queue.retain(|call| !call.is_closed());
-        let (left, empty) = (before - queue.len(), queue.is_empty());
-        state.waiting -= left;
-        if empty {
-            state.queues.remove(&from);
-            state.turns.retain(|other| *other != from);
-        }
-    }
-
     /// Gives a free seat to the next who still wants it.
     fn pass_on(&self) {
         let mut state = self.lock();
-        while let Some(from) = state.turns.pop_front() {
-            let Some(queue) = state.queues.get_mut(&from) else { continue };
-            let call = queue.pop_front();
-            if queue.is_empty() {
-                state.queues.remove(&from);
-            } else {
-                state.turns.push_back(from);
-            }
-            state.waiting -= usize::from(call.is_some());
-            if call.is_some_and(|call| call.send(()).is_ok()) {
+        while let Some(call) = state.waiting.pop() {
+            if call.send(()).is_ok() {
                 return;
             }
         }
@@ -219,7 +200,6 @@ mod tests {
     use std::sync::OnceLock;
 
     use futures::{FutureExt, future::join_all};
-    use http::HeaderMap;
 
     use super::*;
     use crate::query::Query;
@@ -229,41 +209,43 @@ mod tests {
     }
 
     async fn all_of(seats: &Arc<Seats>) -> Vec<Seat> {
-        join_all((0..SEATS).map(|_| Seats::take(seats, client(1)))).await.into_iter().flatten().collect()
+        join_all((0..SEATS).map(|_| Seats::take(seats, [0; 3]))).await.into_iter().flatten().collect()
     }
 
     #[tokio::test]
-    async fn connections_take_turns() {
-        let seats = Arc::new(Seats::default());
-        let mut taken = all_of(&seats).await;
+    async fn users_take_turns_and_so_do_their_programs() {
+        let fairness = Fairness::default();
+        let mut taken = all_of(&fairness.writes).await;
         let order = Mutex::new(Vec::new());
-        let ask = |port: u16, number: u32| {
-            let (seats, order) = (&seats, &order);
+        let ask = |(user, program, port): (&'static str, &'static str, u16)| {
+            let (fairness, order) = (&fairness, &order);
             async move {
-                let seat = Seats::take(seats, client(port)).await.unwrap();
-                order.lock().unwrap().push((port, number));
-                drop(seat);
+                let headers = HeaderMap::from_iter([(USER_AGENT, program.parse().unwrap())]);
+                let _seat = fairness.seat(Some(client(port)), &Identity::new(user, &[]), &headers, false).await.unwrap();
+                order.lock().unwrap().push(port);
             }
         };
-        let mut asked = join_all([ask(1, 1), ask(1, 2), ask(1, 3), ask(2, 1), ask(3, 1), ask(3, 2)]);
+        let script = [1, 1, 2, 3].map(|port| ("ann", "script", port));
+        let others = [("ann", "kubectl", 4), ("bob", "script", 5), ("bob", "script", 6)];
+        let mut asked = join_all(script.into_iter().chain(others).map(ask));
         assert!((&mut asked).now_or_never().is_none());
         taken.pop();
         asked.await;
-        assert_eq!(*order.lock().unwrap(), [(1, 1), (2, 1), (3, 1), (1, 2), (3, 2), (1, 3)]);
+        assert_eq!(*order.lock().unwrap(), [1, 5, 4, 6, 2, 3, 1]);
         drop(taken);
-        let state = seats.lock();
-        assert_eq!((state.free, state.waiting, state.turns.len(), state.queues.len()), (SEATS, 0, 0, 0));
+        let state = fairness.writes.lock();
+        assert_eq!((state.free, state.waiting.len()), (SEATS, 0));
     }
 
     #[tokio::test]
     async fn who_gives_up_keeps_no_seat() {
         let seats = Arc::new(Seats::default());
         let mut taken = all_of(&seats).await;
-        let mut given_up = Box::pin(Seats::take(&seats, client(2)));
-        let mut called = Box::pin(Seats::take(&seats, client(3)));
+        let mut given_up = Box::pin(Seats::take(&seats, [2; 3]));
+        let mut called = Box::pin(Seats::take(&seats, [3; 3]));
         assert!((&mut given_up).now_or_never().is_none() && (&mut called).now_or_never().is_none());
         drop(given_up);
-        assert_eq!(seats.lock().waiting, 1);
+        assert_eq!(seats.lock().waiting.len(), 1);
         taken.pop();
         // It has its seat and goes before it looks.
         drop(called);
@@ -275,7 +257,8 @@ mod tests {
         let fairness = Fairness::default();
         let _taken = all_of(&fairness.reads).await;
         let (admin, node) = (Identity::new("admin", &["system:masters"]), Identity::new("system:node:n", &["system:nodes"]));
-        let ask = |from, caller, reads| fairness.seat(from, caller, reads).boxed();
+        let headers = HeaderMap::new();
+        let ask = |from, caller, reads| fairness.seat(from, caller, &headers, reads).boxed();
         let mut waiting: Vec<_> = (0..WAITING_REQUESTS).map(|_| ask(Some(client(1)), &admin, true)).collect();
         assert!(waiting.iter_mut().all(|one| one.now_or_never().is_none()));
         let Err(Failure::Status(refusal)) = ask(Some(client(1)), &admin, true).await else { panic!("not refused") };

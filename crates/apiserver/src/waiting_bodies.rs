@@ -43,7 +43,7 @@ impl WaitingBodies {
 }
 
 /// Whoever has a namespace can make any number of ServiceAccounts in it.
-fn sender(identity: &Identity) -> u64 {
+pub(crate) fn sender(identity: &Identity) -> u64 {
     let namespace = identity.user.strip_prefix("system:serviceaccount:").and_then(|rest| rest.split(':').next());
     let mut hasher = DefaultHasher::new();
     namespace.ok_or(&identity.user).hash(&mut hasher);
