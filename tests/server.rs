@@ -95,6 +95,23 @@ fn the_verbs_find_their_server() {
     }
 }
 
+/// The server says "come back in a second" for ever, and its user has to hear why.
+#[test]
+fn the_verbs_tell_of_a_full_store() {
+    let directory = tempfile::tempdir().unwrap();
+    let server = Server::start_in(&directory.path().join("data"), &["--no-agent", "--no-controllers", "--store-limit=1Mi"]);
+    // Stored twice, also as what was last applied: three fill the store.
+    let (manifest, data) = (directory.path().join("maps.yaml"), "x".repeat(200 << 10));
+    let map = |name: &str| format!("---\n{{apiVersion: v1, kind: ConfigMap, metadata: {{name: {name}}}, data: {{a: {data}}}}}\n");
+    fs::write(&manifest, ["a", "b", "c", "too-many"].map(map).concat()).unwrap();
+    let output = Command::new(PIECEWORK).args(["apply", "-f"]).arg(manifest).env("KUBECONFIG", server.kubeconfig()).output().unwrap();
+    assert!(!output.status.success() && text(&output).contains("--store-limit"), "{}", text(&output));
+    // Counted, not timed: the first try, and ten more.
+    let metrics = Kubectl::new(&newest_kubectl(), &server, "default").ok(&["get", "--raw", "/metrics"]);
+    let refused = metrics.lines().find(|line| line.starts_with("apiserver_request_total") && line.contains("code=\"429\""));
+    assert_eq!(refused.and_then(|line| line.rsplit(' ').next()), Some("11"), "{metrics}");
+}
+
 /// Who has no home needs none, and hears which file is missing.
 #[test]
 fn a_missing_kubeconfig_is_named() {
