@@ -1,10 +1,12 @@
 //! Durable writes per second (`cargo bench --bench writes`): Kubernetes objects of 2 KiB by 64 writers through the API server, into its
-//! store alone, and into etcd over gRPC.
+//! store alone, and into etcd over gRPC: without TLS, which is what the goal is held against, and with it, as our API server always is.
 //!
 //! In: the release binary built by `cargo bench`, etcd from Debian. Out: a table on stdout, `target/bench/writes.json`. Never: a verdict; a
-//! write counted before it was acknowledged as durable. All three write to the same disk, one after the other, round by round.
+//! write counted before it was acknowledged as durable. All write to the same disk, one after the other, round by round.
 #![allow(clippy::unwrap_used, clippy::disallowed_methods)]
 
+#[path = "../tests/fixture/etcd_certificates.rs"]
+mod etcd_certificates;
 #[path = "../tests/fixture/etcd.rs"]
 #[allow(dead_code)]
 mod etcd_fixture;
@@ -25,9 +27,8 @@ use std::{
 
 use http::uri::PathAndQuery;
 use piecework_store::{EmbeddedOptions, EmbeddedStore, Expect, Op, Store, Transaction};
-use serde_json::json;
 use support::Row;
-use tonic::transport::Channel;
+use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint, Identity};
 
 const ROUNDS: usize = 5;
 const WRITES: usize = 20_000;
@@ -54,20 +55,24 @@ fn main() {
     let mut api_server = row("through our API server, over TLS");
     let mut store = row("into our store alone");
     let mut etcd = row("into etcd, over gRPC without TLS");
+    let mut etcd_with_tls = row("into etcd, over gRPC with TLS");
     for _ in 0..ROUNDS {
         api_server.values.push(through_api_server());
         store.values.push(runtime.block_on(into_store()));
-        etcd.values.push(runtime.block_on(into_etcd()));
+        etcd.values.push(runtime.block_on(into_etcd(false)));
+        etcd_with_tls.values.push(runtime.block_on(into_etcd(true)));
     }
     let what = format!("durable writes of {BYTES} bytes by {WRITERS} writers, {ROUNDS} rounds of {WRITES}, in turn");
-    support::report("writes", &what, &[api_server.times(&etcd), store.times(&etcd), api_server, store, etcd]);
+    let rows = [api_server.times(&etcd), api_server.times(&etcd_with_tls), store.times(&etcd), api_server, store, etcd, etcd_with_tls];
+    support::report("writes", &what, &rows);
 }
 
-/// The object as the API server stores it.
+/// The object as the API server stores it. Put together as text, as by `piecework bench writes`: clients share the machine with what they
+/// measure.
 fn object(number: usize) -> Vec<u8> {
-    let metadata = json!({"name": format!("write-{number}"), "namespace": "default", "uid": "00000000-0000-4000-8000-000000000000",
-        "creationTimestamp": "2026-01-01T00:00:00Z"});
-    json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata, "data": {"data": "x".repeat(BYTES)}}).to_string().into_bytes()
+    const GIVEN: &str = r#""namespace":"default","uid":"00000000-0000-4000-8000-000000000000","creationTimestamp":"2026-01-01T00:00:00Z""#;
+    let data = "x".repeat(BYTES);
+    format!(r#"{{"apiVersion":"v1","kind":"ConfigMap","metadata":{{"name":"write-{number}",{GIVEN}}},"data":{{"data":"{data}"}}}}"#).into()
 }
 
 fn through_api_server() -> f64 {
@@ -96,8 +101,8 @@ async fn into_store() -> f64 {
     rate
 }
 
-async fn into_etcd() -> f64 {
-    let member = Member::start();
+async fn into_etcd(tls: bool) -> f64 {
+    let member = Member::start(tls);
     // As many connections as our clients have.
     let mut channels = Vec::new();
     for _ in 0..WRITERS {
@@ -124,25 +129,33 @@ async fn put(channel: Channel, request: PutRequest) -> Result<(), tonic::Status>
 /// An etcd of its own, with its data on the same disk as ours.
 struct Member {
     process: Child,
-    url: String,
+    endpoint: Endpoint,
     _directory: tempfile::TempDir,
 }
 
 impl Member {
-    fn start() -> Self {
+    fn start(tls: bool) -> Self {
         let port = || TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
-        let (directory, url, peer) =
-            (tempfile::tempdir().unwrap(), format!("http://127.0.0.1:{}", port()), format!("http://127.0.0.1:{}", port()));
-        let arguments = etcd_fixture::arguments("m", &directory.path().join("data"), &url, &peer, &format!("m={peer}"), None);
+        let (directory, scheme) = (tempfile::tempdir().unwrap(), if tls { "https" } else { "http" });
+        let (url, peer) = (format!("{scheme}://127.0.0.1:{}", port()), format!("http://127.0.0.1:{}", port()));
+        let tls = tls.then(|| etcd_certificates::certificates(directory.path(), &["127.0.0.1"]).0);
+        let arguments = etcd_fixture::arguments("m", &directory.path().join("data"), &url, &peer, &format!("m={peer}"), tls.as_ref());
+        let mut endpoint = Endpoint::from_shared(url).unwrap();
+        if let Some(tls) = tls {
+            // The member's own certificate is good for a client too.
+            let [ca, certificate, key] = [tls.ca, tls.certificate, tls.key].map(|file| std::fs::read(file).unwrap());
+            let trust = ClientTlsConfig::new().ca_certificate(Certificate::from_pem(ca));
+            endpoint = endpoint.tls_config(trust.identity(Identity::from_pem(certificate, key))).unwrap();
+        }
         let process = Command::new("etcd").args(arguments).stdout(Stdio::null()).stderr(Stdio::null()).spawn();
-        Member { process: process.expect("etcd is not installed: run scripts/setup bench"), url, _directory: directory }
+        Member { process: process.expect("etcd is not installed: run scripts/setup bench"), endpoint, _directory: directory }
     }
 
     /// A connection on which a write has succeeded.
     async fn connect(&self) -> Channel {
         let begun = Instant::now();
         loop {
-            if let Ok(channel) = Channel::from_shared(self.url.clone()).unwrap().connect().await
+            if let Ok(channel) = self.endpoint.connect().await
                 && put(channel.clone(), PutRequest { key: b"ready".to_vec(), value: Vec::new() }).await.is_ok()
             {
                 return channel;

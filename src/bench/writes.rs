@@ -12,7 +12,6 @@ use hyper_util::{
     rt::TokioExecutor,
 };
 use kube::client::ConfigExt;
-use serde_json::json;
 use tokio::{task::JoinSet, time::Instant};
 
 use super::{WritesOptions, fleet::Fleet, report::Figure};
@@ -68,11 +67,11 @@ impl Writer {
         Ok(Writer { client: Client::builder(TokioExecutor::new()).build(cluster.rustls_https_connector()?), uri })
     }
 
-    /// Returns when the ConfigMap is durable.
+    /// Returns when the ConfigMap is durable. `name`, `text`: nothing that JSON escapes.
     async fn create(&self, name: &str, text: &str) -> anyhow::Result<()> {
-        let object = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": name}, "data": {"data": text}});
+        let object = format!(r#"{{"apiVersion":"v1","kind":"ConfigMap","metadata":{{"name":"{name}"}},"data":{{"data":"{text}"}}}}"#);
         let request = Request::post(self.uri.clone()).header(header::CONTENT_TYPE, "application/json");
-        let response = self.client.request(request.body(Full::new(object.to_string().into()))?).await?;
+        let response = self.client.request(request.body(Full::new(object.into()))?).await?;
         let status = response.status();
         let body = response.into_body().collect().await?.to_bytes();
         if status != StatusCode::CREATED {
