@@ -13,14 +13,16 @@ use support::Row;
 /// Measured in every round.
 const SHORT: [&[&str]; 3] = [&["job", "--completions=10000"], &["job", "--completions=10000", "--quota"], &["jobs", "--jobs=10000"]];
 /// Measured once: each takes minutes.
-const LONG: [&[&str]; 6] = [
+const LONG: [&[&str]; 8] = [
     &["job", "--completions=100000"],
     &["job", "--completions=1000000"],
     &["footprint", "--jobs=100000", "--nodes=1"],
     &["overload"],
-    // Until the store is full, and over thousands of connections.
+    &["overload", "--jobs"],
+    // Until the store is full, over thousands of connections, and with more requests than may wait.
     &["overload", "--store-limit=128Mi"],
     &["overload", "--requests=100"],
+    &["overload", "--requests=250", "--http2"],
 ];
 
 fn main() {

@@ -103,6 +103,12 @@ pub struct OverloadOptions {
     /// Requests that each client has under way at the same time.
     #[arg(long, default_value_t = 10)]
     pub requests: u32,
+    /// Each client sends all of them over one connection of HTTP/2, as those written in Go do; otherwise each has its own.
+    #[arg(long)]
+    pub http2: bool,
+    /// They create Jobs of one Pod, which makes work for controllers and nodes; otherwise ConfigMaps.
+    #[arg(long)]
+    pub jobs: bool,
     #[arg(long, default_value_t = 60)]
     pub seconds: u32,
     #[command(flatten)]

@@ -53,6 +53,7 @@ pub mod pki;
 mod prefilter;
 mod proxy;
 mod query;
+mod refusal_pacing;
 mod render;
 mod request;
 mod respond;

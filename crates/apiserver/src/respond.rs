@@ -126,6 +126,7 @@ fn status_response(status: &Status, headers: &HeaderMap) -> Response<Body> {
     if let Some(seconds) = status.details.as_ref().and_then(|details| details.retry_after_seconds) {
         response.headers_mut().insert(header::RETRY_AFTER, HeaderValue::from(seconds));
     }
+    crate::refusal_pacing::mark(&mut response, status);
     response
 }
 

@@ -16,12 +16,15 @@ use tokio::{
     net::{TcpListener, TcpStream},
     sync::watch,
     task::JoinSet,
+    time::Instant,
 };
 use tokio_rustls::TlsAcceptor;
 
 use crate::{
     authentication::{self, Caller},
-    keepalive, request,
+    keepalive,
+    refusal_pacing::Refusals,
+    request,
     state::{Peer, State, Stop},
 };
 
@@ -101,16 +104,23 @@ async fn connection(state: Arc<State>, acceptor: TlsAcceptor, stream: TcpStream,
         .and_then(|certificate| authentication::from_certificate(certificate))
         .map(|identity| Caller(Arc::new(identity.known())));
     let stop = Stop(stopping.clone());
+    let refusals = Arc::new(Refusals::default());
     let service = service_fn(move |request: Request<Incoming>| {
-        let (state, caller, stop) = (state.clone(), caller.clone(), stop.clone());
+        let (state, caller, mut stop, refusals) = (state.clone(), caller.clone(), stop.clone(), refusals.clone());
         async move {
+            let came = Instant::now();
             let mut request = request.map(Body::new);
             if let Some(caller) = caller {
                 request.extensions_mut().insert(caller);
             }
-            request.extensions_mut().insert(stop);
+            request.extensions_mut().insert(stop.clone());
             request.extensions_mut().insert(peer);
-            Ok::<_, std::convert::Infallible>(request::handle(state, request).await)
+            let response = request::handle(state, request).await;
+            if let Some(turn) = refusals.turn(&response, came) {
+                // Or sooner, when the server ends.
+                let _ = tokio::time::timeout_at(turn, turned_true(&mut stop.0)).await;
+            }
+            Ok::<_, std::convert::Infallible>(response)
         }
     });
     let mut builder = auto::Builder::new(TokioExecutor::new());
