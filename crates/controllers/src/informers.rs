@@ -3,7 +3,7 @@
 //! In: a client. Out: informers to add handlers to before they run, caches to read. Never: a second watch of the same kind.
 
 use crate::{
-    Tasks,
+    Tasks, finished_jobs,
     registry::{self, OnlyMetadata},
     settled_pods,
 };
@@ -143,6 +143,7 @@ fn owner_uids(meta: &ObjectMeta) -> Vec<String> {
 impl Informers {
     pub fn new(client: &Client) -> Self {
         let mut informers = Self::without_indexes(client);
+        informers.jobs.informer.set_transform(finished_jobs::reduce);
         informers.jobs.informer.add_index(BY_NAMESPACE, |job: &Job| job.metadata.namespace.iter().cloned().collect());
         let pods = &mut informers.pods.informer;
         pods.set_transform(settled_pods::reduce);

@@ -9,6 +9,7 @@ pub mod certificates;
 pub mod cronjob;
 mod disruption;
 mod endpoints;
+mod finished_jobs;
 pub mod gc;
 mod informers;
 pub mod job;
