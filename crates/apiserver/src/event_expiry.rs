@@ -11,8 +11,8 @@ use std::{
 use futures::future::join_all;
 use jiff::Timestamp;
 use piecework_api::kinds;
-use piecework_json::Value;
 use piecework_store::{Entry, Error as StoreError, Expect, Op, Transaction};
+use serde::Deserialize;
 
 use crate::{delete::DELETIONS_AT_ONCE, failure::Outcome, keys, state::State};
 
@@ -49,7 +49,7 @@ pub(crate) async fn expire(state: &State, now: Timestamp) -> Outcome<usize> {
     let too_many = surplus.len();
     let (mut deletions, mut young) = (Vec::new(), 0);
     for (number, entry) in surplus.into_iter().chain(rest).enumerate() {
-        if number >= too_many && !expired(&keys::decode(kind, &entry)?, now) {
+        if number >= too_many && !expired(&entry.value, now) {
             young += 1;
             if young == EVENTS_LOOKED_AT {
                 break;
@@ -108,10 +108,36 @@ fn share(mut counts: Vec<usize>) -> usize {
     usize::MAX
 }
 
-fn expired(event: &Value, now: Timestamp) -> bool {
-    let times =
-        [&event["lastTimestamp"], &event["series"]["lastObservedTime"], &event["eventTime"], &event["metadata"]["creationTimestamp"]];
-    let newest = times.iter().filter_map(|time| time.as_str()).filter_map(|time| time.parse::<Timestamp>().ok()).max();
+/// What is read of a stored Event. Hundreds are looked at each time, also by a server that has nothing to do.
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct Times<'a> {
+    last_timestamp: Option<&'a str>,
+    event_time: Option<&'a str>,
+    #[serde(borrow)]
+    series: Option<Series<'a>>,
+    #[serde(borrow)]
+    metadata: Metadata<'a>,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Series<'a> {
+    last_observed_time: Option<&'a str>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Metadata<'a> {
+    creation_timestamp: Option<&'a str>,
+}
+
+/// One whose times cannot be read stays, until it is one of too many.
+fn expired(stored: &[u8], now: Timestamp) -> bool {
+    let event: Times<'_> = serde_json::from_slice(stored).unwrap_or_default();
+    let observed = event.series.and_then(|series| series.last_observed_time);
+    let times = [event.last_timestamp, observed, event.event_time, event.metadata.creation_timestamp];
+    let newest = times.into_iter().flatten().filter_map(|time| time.parse::<Timestamp>().ok()).max();
     newest.is_some_and(|newest| newest.duration_until(now) > jiff::SignedDuration::try_from(EVENT_TIME_TO_LIVE).unwrap_or_default())
 }
 
@@ -135,6 +161,22 @@ mod tests {
         assert_eq!(surplus.last().map(|event| &*event.key), Some(format!("/core/events/busy/{}", EVENTS_KEPT + 19)).as_deref());
         let some = (0..EVENTS_KEPT).map(|revision| ("busy", revision)).map(event).collect();
         assert!(part_surplus(some, "/core/events/").0.is_empty());
+    }
+
+    #[test]
+    fn the_newest_of_its_times_counts() {
+        let (old, new) = (r#""2026-01-01T00:00:00Z""#, r#""2026-01-01T01:00:00.000000Z""#);
+        let rows = [
+            (String::new(), true),
+            (format!(r#","lastTimestamp":{old},"eventTime":null,"series":null"#), true),
+            (format!(r#","lastTimestamp":{new}"#), false),
+            (format!(r#","eventTime":{new}"#), false),
+            (format!(r#","eventTime":{old},"series":{{"count":2,"lastObservedTime":{new}}}"#), false),
+        ];
+        for (times, gone) in rows {
+            let event = format!(r#"{{"metadata":{{"creationTimestamp":{old}}}{times}}}"#);
+            assert_eq!(expired(event.as_bytes(), "2026-01-01T01:30:00Z".parse().expect("a time")), gone, "{event}");
+        }
     }
 
     #[test]

@@ -42,7 +42,7 @@ pub(crate) fn versioned(stored: &[u8], revision: Revision) -> Option<Bytes> {
     const METADATA: &[u8] = b"\"metadata\":{";
     // Only `kind` and `apiVersion` come before it, which hold no quotes.
     let head = stored.get(..HEAD_BYTES.min(stored.len()))?;
-    let at = head.windows(METADATA.len()).position(|window| window == METADATA)? + METADATA.len();
+    let at = memchr::memmem::find(head, METADATA)? + METADATA.len();
     let (before, after) = stored.split_at(at);
     if !before.starts_with(b"{\"kind\":") || !after.starts_with(b"\"") {
         return None;
