@@ -47,6 +47,8 @@ pub const UNSCHEDULABLE_RETRY: Duration = Duration::from_secs(300);
 /// Unschedulable Pods that are told the same again in one round: so many Events are written at once. The others' turn comes in later
 /// rounds.
 pub const REPEATS_PER_ROUND: usize = 256;
+/// Unschedulable Pods that are told something new in one round; the others' turn comes in the next ones. More than `QUEUE_HEAD`.
+pub const TOLD_PER_ROUND: usize = 128;
 /// Pods at the head of the queue. While more than these are unschedulable, only they are decided whenever something changes.
 pub const QUEUE_HEAD: usize = 64;
 /// The others are decided after this time for each unschedulable Pod: about ten times what deciding one takes.

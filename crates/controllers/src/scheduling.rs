@@ -5,6 +5,7 @@
 //! are assumed.
 
 mod storage;
+mod untold;
 
 use crate::{
     Tasks,
@@ -47,6 +48,7 @@ use std::{
 };
 use storage::{Storage, Written};
 use tokio::{sync::Notify, time::Instant};
+use untold::Untold;
 
 const RETRY: RetryLimits = RetryLimits { base: limits::SCHEDULING_RETRY_BASE, cap: limits::SCHEDULING_RETRY_CAP };
 
@@ -104,6 +106,7 @@ pub(crate) fn start(informers: &mut Informers, client: &Client, clock: &Arc<dyn 
         budgets: informers.disruption_budgets.cache.clone(),
         assumed: BTreeMap::new(),
         told: BTreeMap::new(),
+        untold: Untold::default(),
         repeats: AtomicUsize::new(0),
         tail_waits_until: None,
         backoff: Backoff::new(RETRY),
@@ -149,6 +152,7 @@ struct Shell {
     assumed: BTreeMap<String, Arc<Placed>>,
     /// What each Pod that could not be placed was told last.
     told: BTreeMap<String, Told>,
+    untold: Untold,
     /// Pods that were told the same again in this round.
     repeats: AtomicUsize,
     /// Until then only the head of the queue is decided: thousands that wait for room would be decided anew for each Pod that ends.
@@ -162,12 +166,17 @@ impl Shell {
         let tail_waits_until = self.tail_waits_until.filter(|until| *until > Instant::now());
         let (waiting, placed) = self.look(tail_waits_until.is_some());
         if waiting.is_empty() {
-            self.told.clear();
+            (self.told, self.untold) = Default::default();
             return limits::UNSCHEDULABLE_RETRY;
         }
         let (namespaces, claims, budgets) = (self.namespace_labels(), self.storage.look(), self.budgets.list());
-        let decisions = places_first(schedule(&self.nodes.list(), &placed, &waiting, &namespaces, &claims, &budgets));
+        let decisions = schedule(&self.nodes.list(), &placed, &waiting, &namespaces, &claims, &budgets);
         let left = decisions.iter().filter(|decision| matches!(decision, Decision::Unschedulable { .. })).count();
+        let decisions = self.untold.portion(
+            decisions,
+            |uid, message| self.told.get(uid).is_some_and(|told| told.message == message),
+            |uid| self.pods.lock().unwrap_or_else(PoisonError::into_inner).waiting.contains_key(uid),
+        );
         *self.repeats.get_mut() = 0;
         let shell = &*self;
         let outcomes: Vec<Outcome> =
@@ -193,7 +202,7 @@ impl Shell {
             return self.backoff.fail().min(again);
         }
         self.backoff.reset();
-        again
+        if self.untold.is_empty() { again } else { Duration::ZERO }
     }
 
     /// Who waits, and, if anybody does, who takes room, both at one moment.
@@ -210,13 +219,12 @@ impl Shell {
     }
 
     async fn carry_out(&self, decision: Decision) -> Outcome {
-        let (pod, outcome) = match decision {
-            Decision::Bind { pod, node } => (pod.clone(), self.bind(pod, node).await),
-            Decision::Select { pod, node, claims } => (pod, self.storage.select(&node, &claims).await.map(|()| Outcome::Unchanged)),
-            Decision::Unschedulable { pod, message, keeps_promise } => {
-                (pod.clone(), self.tell(pod, message, (!keeps_promise).then_some("")).await)
-            }
-            Decision::Preempt { pod, node, victims, message } => (pod.clone(), self.preempt(pod, node, &victims, message).await),
+        let pod = decision.pod().clone();
+        let outcome = match decision {
+            Decision::Bind { pod, node } => self.bind(pod, node).await,
+            Decision::Select { node, claims, .. } => self.storage.select(&node, &claims).await.map(|()| Outcome::Unchanged),
+            Decision::Unschedulable { pod, message, keeps_promise } => self.tell(pod, message, (!keeps_promise).then_some("")).await,
+            Decision::Preempt { pod, node, victims, message } => self.preempt(pod, node, &victims, message).await,
         };
         match outcome {
             Ok(outcome) => outcome,
@@ -312,12 +320,6 @@ fn unschedulable(pod: &Pod, told: bool, message: &str, now: Timestamp) -> Value 
     condition
 }
 
-/// Whoever has a node gets it before thousands of others are told that there is none.
-fn places_first(mut decisions: Vec<Decision>) -> Vec<Decision> {
-    decisions.sort_by_key(|decision| matches!(decision, Decision::Unschedulable { .. }));
-    decisions
-}
-
 /// Why a Pod could not be placed, and when it was told so.
 struct Told {
     message: String,
@@ -350,19 +352,6 @@ mod tests {
         for (second, expected) in [(10_000, false), (10_299, false), (10_300, true), (20_000, true), (0, true)] {
             assert_eq!(told.is_old(Timestamp::from_second(second).unwrap()), expected, "{second}");
         }
-    }
-
-    #[test]
-    fn a_pod_gets_its_node_before_others_are_told_that_there_is_none() {
-        let pod = |name: &str| Arc::new(serde_json::from_value::<Pod>(json!({"metadata": {"name": name}})).unwrap());
-        let refused = |name: &str| Decision::Unschedulable { pod: pod(name), message: String::new(), keeps_promise: false };
-        let bound = |name: &str| Decision::Bind { pod: pod(name), node: "n".into() };
-        let decisions = places_first(vec![refused("1"), bound("2"), refused("3"), bound("4")]);
-        let name = |decision: &Decision| match decision {
-            Decision::Bind { pod, .. } | Decision::Unschedulable { pod, .. } => pod.metadata.name.clone(),
-            Decision::Select { .. } | Decision::Preempt { .. } => None,
-        };
-        assert_eq!(decisions.iter().filter_map(name).collect::<Vec<_>>(), ["2", "4", "1", "3"]);
     }
 
     /// A scheduler that has just started remembers nothing; `kubectl` would show Pods that wait for days as if they had begun to.

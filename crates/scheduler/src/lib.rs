@@ -61,6 +61,14 @@ pub enum Decision {
     },
 }
 
+impl Decision {
+    /// Whom it is about.
+    pub fn pod(&self) -> &Arc<Pod> {
+        let (Self::Bind { pod, .. } | Self::Select { pod, .. } | Self::Preempt { pod, .. } | Self::Unschedulable { pod, .. }) = self;
+        pod
+    }
+}
+
 /// Decides all `pending` Pods (no nodeName, not ended), each seeing the room and the volumes that the ones before it took. Pods with
 /// scheduling gates, of another scheduler, or being deleted get no decision, nor do those whose volume is being bound.
 pub fn schedule(

@@ -46,15 +46,19 @@ async fn room_that_becomes_free_is_used() {
     assert_eq!(done.status.unwrap().succeeded, Some(5));
 }
 
-/// More than the head of the queue wait in vain.
+/// More wait in vain than the head of the queue, and than are told in one round.
 #[tokio::test]
 async fn pods_behind_a_crowd_get_their_turn() {
     let cluster = Cluster::start().await;
     cluster.add_node("only", "2").await;
-    let mut crowd = job("crowd", Some(0), json!({"parallelism": 100, "completions": 100}));
+    let mut crowd = job("crowd", Some(0), json!({"parallelism": 150, "completions": 150}));
     crowd["spec"]["template"]["spec"]["containers"][0]["resources"] = json!({"requests": {"cpu": "3"}});
     cluster.create_job(crowd).await;
-    cluster.pods_when(|pods| pods.iter().filter(|pod| unscheduled(pod).is_some()).count() == 100).await;
+    cluster.pods_when(|pods| pods.iter().filter(|pod| unscheduled(pod).is_some()).count() == 150).await;
+    // News for all of them at once.
+    cluster.add_node("as-small", "2").await;
+    let knows = |pod: &Pod| unscheduled(pod).and_then(|condition| condition.message.as_deref()).is_some_and(|why| why.starts_with("0/2"));
+    cluster.pods_when(|pods| pods.iter().all(knows)).await;
     cluster.create_job(job("latecomer", Some(0), json!({"completions": 5}))).await;
     cluster.job_when("latecomer", finished).await;
     cluster.add_node("large", "30").await;
