@@ -13,12 +13,13 @@ use support::Row;
 /// Measured in every round.
 const SHORT: [&[&str]; 3] = [&["job", "--completions=10000"], &["job", "--completions=10000", "--quota"], &["jobs", "--jobs=10000"]];
 /// Measured once: each takes minutes.
-const LONG: [&[&str]; 8] = [
+const LONG: [&[&str]; 9] = [
     &["job", "--completions=100000"],
     &["job", "--completions=1000000"],
     &["footprint", "--jobs=100000", "--nodes=1"],
     &["overload"],
-    &["overload", "--jobs"],
+    &["overload", "--flood=jobs"],
+    &["overload", "--flood=lists"],
     // Until the store is full, over thousands of connections, and with more requests than may wait.
     &["overload", "--store-limit=128Mi"],
     &["overload", "--requests=100"],

@@ -106,9 +106,9 @@ pub struct OverloadOptions {
     /// Each client sends all of them over one connection of HTTP/2, as those written in Go do; otherwise each has its own.
     #[arg(long)]
     pub http2: bool,
-    /// They create Jobs of one Pod, which makes work for controllers and nodes; otherwise ConfigMaps.
-    #[arg(long)]
-    pub jobs: bool,
+    /// What the clients ask for.
+    #[arg(long, value_enum, default_value = "config-maps")]
+    pub flood: overload::Flood,
     #[arg(long, default_value_t = 60)]
     pub seconds: u32,
     #[command(flatten)]

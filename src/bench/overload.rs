@@ -1,11 +1,13 @@
-//! Clients that create as fast as they can, and what others notice of it.
+//! Clients that create, or list, as fast as they can, and what others notice of it.
 //!
-//! In: a fleet with nodes. Out: how long one request and one Job of somebody else take meanwhile, how many writes got through and how many
-//! were put off, memory. Never: a figure of a run in which a node was lost or an acknowledged object is missing: that is an error.
+//! In: a fleet with nodes. Out: how long one request and one Job of somebody else take meanwhile, how many requests got through and how
+//! many were put off, memory. Never: a figure of a run in which a node was lost or an acknowledged object is missing: that is an
+//! error.
 
 use std::{collections::BTreeMap, fmt::Debug, time::Duration};
 
 use anyhow::{Context, bail, ensure};
+use futures::{StreamExt, TryStreamExt, stream};
 use http::{HeaderValue, header::USER_AGENT};
 use hyper_rustls::HttpsConnector;
 use hyper_util::{
@@ -20,7 +22,6 @@ use kube::{
     Api, Resource,
     api::{ListParams, PostParams},
     client::ConfigExt,
-    core::NamespaceResourceScope,
 };
 use serde::{Serialize, de::DeserializeOwned};
 use tokio::{task::JoinSet, time::Instant};
@@ -37,54 +38,80 @@ use super::{
 const NAMESPACE: &str = "flood";
 /// Bytes of each ConfigMap's data.
 const BYTES: usize = 1024;
+/// ConfigMaps of a large list.
+const LISTED: usize = 10_000;
+/// Of these, how many are created at the same time.
+const PREPARED_AT_ONCE: usize = 32;
 
-pub async fn run(fleet: &Fleet, options: &OverloadOptions) -> anyhow::Result<Vec<Figure>> {
-    if options.jobs {
-        return flood(fleet, options, job("", 1, 1, "NonIndexed")?).await;
-    }
-    let data = Some(BTreeMap::from([("data".to_owned(), "x".repeat(BYTES))]));
-    flood(fleet, options, ConfigMap { data, ..ConfigMap::default() }).await
+#[derive(Debug, Clone, Copy, clap::ValueEnum)]
+pub enum Flood {
+    /// New ConfigMaps.
+    ConfigMaps,
+    /// New Jobs of one Pod, which make work for controllers and nodes.
+    Jobs,
+    /// All of 10,000 ConfigMaps, without pages.
+    Lists,
 }
 
-/// What can be created again and again, under other names.
-trait Object: Resource<DynamicType = (), Scope = NamespaceResourceScope> + Clone + Debug + Serialize + DeserializeOwned + Send + Sync {}
-impl Object for ConfigMap {}
-impl Object for Job {}
+/// What became of the requests of one client, or of all.
+#[derive(Default)]
+struct Answers {
+    done: usize,
+    /// Told to come back later.
+    put_off: usize,
+}
 
-async fn flood<K: Object + 'static>(fleet: &Fleet, options: &OverloadOptions, object: K) -> anyhow::Result<Vec<Figure>> {
+impl Answers {
+    fn count<T>(&mut self, answer: kube::Result<T>) -> kube::Result<()> {
+        match answer {
+            Ok(_) => self.done += 1,
+            Err(kube::Error::Api(status)) if status.code == 429 => self.put_off += 1,
+            Err(error) => return Err(error),
+        }
+        Ok(())
+    }
+}
+
+pub async fn run(fleet: &Fleet, options: &OverloadOptions) -> anyhow::Result<Vec<Figure>> {
     let own = client_of(fleet, "somebody-else", options.http2).await?;
-    let mut namespace = Namespace::default();
-    namespace.metadata.name = Some(NAMESPACE.to_owned());
-    Api::all(own.clone()).create(&PostParams::default(), &namespace).await?;
+    prepare(own.clone(), options.flood).await?;
     let before = resident_mebibytes("VmRSS");
     let end = Instant::now() + Duration::from_secs(options.seconds.into());
     let mut flood = JoinSet::new();
-    for client in 0..options.clients {
-        let objects: Api<K> = Api::namespaced(client_of(fleet, "flood", options.http2).await?, NAMESPACE);
+    for number in 0..options.clients {
+        let client = client_of(fleet, "flood", options.http2).await?;
         for stream in 0..options.requests {
-            flood.spawn(create(objects.clone(), object.clone(), format!("flood-{client}-{stream}"), end));
+            let (client, name) = (client.clone(), format!("flood-{number}-{stream}"));
+            match options.flood {
+                Flood::ConfigMaps => flood.spawn(create(Api::namespaced(client, NAMESPACE), config_map(""), name, end)),
+                Flood::Jobs => flood.spawn(create(Api::namespaced(client, NAMESPACE), job("", 1, 1, "NonIndexed")?, name, end)),
+                Flood::Lists => flood.spawn(list(client, end)),
+            };
         }
     }
     let (looked, worked) = tokio::join!(look(Api::all(own.clone()), end), work(Api::default_namespaced(own.clone()), end));
-    let (mut created, mut put_off) = (0, 0);
+    let (mut done, mut put_off) = (0, 0);
     while let Some(task) = flood.join_next().await {
-        let (some, others) = task.context("a client")??;
-        (created, put_off) = (created + some, put_off + others);
+        let answers = task.context("a client")??;
+        (done, put_off) = (done + answers.done, put_off + answers.put_off);
     }
     let peak = resident_mebibytes("VmHWM");
-    let all = Api::<K>::namespaced(own, NAMESPACE).list_metadata(&ListParams::default()).await?;
-    let there = all.items.iter().filter(|object| is_flood(object.metadata.name.as_deref())).count();
-    ensure!(there >= created, "{created} objects were acknowledged, {there} are there");
+    let (there, asked) = match options.flood {
+        Flood::ConfigMaps => (created(Api::<ConfigMap>::namespaced(own, NAMESPACE)).await?, "new ConfigMaps"),
+        Flood::Jobs => (created(Api::<Job>::namespaced(own, NAMESPACE)).await?, "new Jobs"),
+        Flood::Lists => (done, "large lists"),
+    };
+    ensure!(there >= done, "{done} objects were acknowledged, {there} are there");
     let OverloadOptions { clients, requests, seconds, servers, .. } = options;
     let (how, limit) = (if options.http2 { " over HTTP/2" } else { "" }, servers.store.store_limit >> 20);
-    let what = format!("{clients} clients create {requests} {}s each at once{how}, {seconds} s, store of {limit} MiB", K::kind(&()));
+    let what = format!("{clients} clients ask for {requests} {asked} each at once{how}, {seconds} s, store of {limit} MiB");
     let at = |times: &mut Vec<f64>, share: f64| {
         times.sort_by(f64::total_cmp);
         times.get(((times.len().saturating_sub(1)) as f64 * share) as usize).copied().unwrap_or_default()
     };
     let (mut looked, mut worked) = (looked?, worked?);
     Ok(vec![
-        Figure::new(format!("{what}: objects created"), created as f64 / f64::from(options.seconds), "1/s"),
+        Figure::new(format!("{what}: requests carried out"), done as f64 / f64::from(options.seconds), "1/s"),
         Figure::new(format!("{what}: answered with 429"), put_off as f64, ""),
         Figure::new(format!("{what}: somebody else's read, median"), at(&mut looked, 0.5), "ms"),
         Figure::new(format!("{what}: somebody else's read, 99th of a hundred"), at(&mut looked, 0.99), "ms"),
@@ -113,22 +140,56 @@ async fn client_of(fleet: &Fleet, program: &'static str, http2: bool) -> anyhow:
     Ok(kube::Client::new(service, cluster.default_namespace))
 }
 
-fn is_flood(name: Option<&str>) -> bool {
-    name.is_some_and(|name| name.starts_with("flood-"))
+fn config_map(name: &str) -> ConfigMap {
+    let mut map = ConfigMap { data: Some(BTreeMap::from([("data".to_owned(), "x".repeat(BYTES))])), ..ConfigMap::default() };
+    map.metadata.name = Some(name.to_owned());
+    map
 }
 
-/// Out: how many were created, and how many requests were told to come back later.
-async fn create<K: Object>(objects: Api<K>, mut object: K, name: String, end: Instant) -> anyhow::Result<(usize, usize)> {
-    let (mut created, mut put_off) = (0, 0);
+/// The namespace, and what is to be listed in it.
+async fn prepare(client: kube::Client, flood: Flood) -> kube::Result<()> {
+    let (mut namespace, new) = (Namespace::default(), PostParams::default());
+    namespace.metadata.name = Some(NAMESPACE.to_owned());
+    Api::all(client.clone()).create(&new, &namespace).await?;
+    let maps = Api::namespaced(client, NAMESPACE);
+    let listed = if matches!(flood, Flood::Lists) { LISTED } else { 0 };
+    let add = async |number| maps.create(&new, &config_map(&format!("listed-{number}"))).await.map(drop);
+    stream::iter(0..listed).map(Ok).try_for_each_concurrent(PREPARED_AT_ONCE, add).await
+}
+
+async fn create<K>(objects: Api<K>, mut object: K, name: String, end: Instant) -> anyhow::Result<Answers>
+where
+    K: Resource + Clone + Debug + Serialize + DeserializeOwned,
+{
+    let mut answers = Answers::default();
     while Instant::now() < end {
-        object.meta_mut().name = Some(format!("{name}-{created}"));
-        match objects.create(&PostParams::default(), &object).await {
-            Ok(_) => created += 1,
-            Err(kube::Error::Api(status)) if status.code == 429 => put_off += 1,
-            Err(error) => return Err(error.into()),
+        object.meta_mut().name = Some(format!("{name}-{}", answers.done));
+        answers.count(objects.create(&PostParams::default(), &object).await)?;
+    }
+    Ok(answers)
+}
+
+/// How many of the clients' objects are there.
+async fn created<K: Resource + Clone + Debug + DeserializeOwned>(objects: Api<K>) -> kube::Result<usize> {
+    let all = objects.list_metadata(&ListParams::default()).await?;
+    Ok(all.items.iter().filter_map(|object| object.metadata.name.as_deref()).filter(|name| name.starts_with("flood-")).count())
+}
+
+/// Throws the answers away as they come: the memory that is measured is the server's.
+async fn list(client: kube::Client, end: Instant) -> anyhow::Result<Answers> {
+    let mut answers = Answers::default();
+    while Instant::now() < end {
+        let request = http::Request::get(ConfigMap::url_path(&(), Some(NAMESPACE))).body(Vec::new())?;
+        match client.request_stream(request).await {
+            Ok(answer) => {
+                futures::io::copy_buf(answer, &mut futures::io::sink()).await?;
+                // Those that waited are still answered after the end.
+                answers.done += usize::from(Instant::now() < end);
+            }
+            refused => answers.count(refused)?,
         }
     }
-    Ok((created, put_off))
+    Ok(answers)
 }
 
 /// Reads the nodes again and again; all of them have to stay ready.

@@ -2,29 +2,25 @@
 //! keep others waiting.
 //!
 //! In: whose request it is, its body. Out: a seat, at once or in turn: users take turns, within a user's turns the programs, within a
-//! program's its connections. 429 with `Retry-After` where more wait than the limits name. Never: a seat for what lasts (watches, logs,
-//! streams); a wait of the components in this process, or of a health check. Nodes have seats of their own: a flood of work must not make
-//! them look lost. So have reads, which never wait for the disk or for a quota's turn.
+//! program's its connections. 429 with `Retry-After` where more wait than the limits name. Never: a seat for what lasts (logs, streams, a
+//! watch after its first list); a wait of the components in this process, or of a health check. Nodes have seats of their own: a flood of
+//! work must not make them look lost. So have reads, which never wait for the disk or for a quota's turn, and large lists, each of which
+//! keeps a processor busy and takes several times its collection's bytes.
 
-use std::{
-    hash::{BuildHasher, BuildHasherDefault, DefaultHasher},
-    net::SocketAddr,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{net::SocketAddr, time::Duration};
 
 use axum::body::Body;
 use bytes::Bytes;
 use http::{HeaderMap, header::USER_AGENT};
 use piecework_api::status::Status;
-use tokio::sync::oneshot;
+use piecework_fairness::{Seat, Seats, name};
 
 use crate::{
     access::nodes,
+    aside::MAX_REQUESTS_ASIDE,
     authentication::Identity,
     body,
     failure::{Failure, Outcome},
-    fair_queue::FairQueue,
     path::Target,
     state::Exchange,
     verb::Verb,
@@ -33,6 +29,10 @@ use crate::{
 
 /// Writes that are worked on at the same time, reads, and requests of nodes: so many of each. Enough for writers to share their syncs.
 pub const SEATS: usize = 64;
+/// Stored bytes of a collection from which on a list of it is a large one: some ten milliseconds of work.
+pub const LARGE_LIST_BYTES: usize = 256 << 10;
+/// Large lists that are made at the same time; on a machine of more than four processors, one for every two of them.
+pub const LARGE_LIST_SEATS: usize = 2;
 /// Requests that wait for a seat. Beyond it only connections may wait that have no waiting request yet.
 pub const WAITING_REQUESTS: usize = 4096;
 /// How long a request waits for its seat: a quarter of the longest request, as upstream.
@@ -44,13 +44,35 @@ pub const FULL_RETRY_SECONDS: u32 = 1;
 const FROM_NODES: &[&str] = &["log", "exec", "attach", "portforward"];
 
 /// The seats of one server.
-#[derive(Default)]
 pub(crate) struct Fairness {
-    reads: Arc<Seats>,
-    writes: Arc<Seats>,
-    nodes: Arc<Seats>,
+    reads: Seats,
+    large_lists: Seats,
+    writes: Seats,
+    nodes: Seats,
     arrived: WaitingBodies,
     arrived_from_nodes: WaitingBodies,
+}
+
+impl Default for Fairness {
+    fn default() -> Self {
+        let processors = std::thread::available_parallelism().map_or(1, usize::from);
+        Fairness {
+            reads: Seats::new(SEATS),
+            // More would be made on the threads that everybody needs.
+            large_lists: Seats::new((processors / 2).clamp(LARGE_LIST_SEATS, MAX_REQUESTS_ASIDE)),
+            writes: Seats::new(SEATS),
+            nodes: Seats::new(SEATS),
+            arrived: WaitingBodies::default(),
+            arrived_from_nodes: WaitingBodies::default(),
+        }
+    }
+}
+
+#[derive(Clone, Copy)]
+enum Work {
+    Read,
+    LargeList,
+    Write,
 }
 
 /// Whose request it is: user, program, connection. Turns by connection alone would favour who opens many, as HTTP/1.1 clients do; by user
@@ -58,8 +80,7 @@ pub(crate) struct Fairness {
 type Flow = [u64; 3];
 
 fn flow(caller: &Identity, from: SocketAddr, headers: &HeaderMap) -> Flow {
-    let program = BuildHasherDefault::<DefaultHasher>::default().hash_one((from.ip(), headers.get(USER_AGENT)));
-    [sender(caller), program, from.port().into()]
+    [sender(caller), name((from.ip(), headers.get(USER_AGENT))), from.port().into()]
 }
 
 fn full() -> Failure {
@@ -68,31 +89,37 @@ fn full() -> Failure {
 
 impl Fairness {
     /// `from`: None for components of this process, which need none.
-    async fn seat(&self, from: Option<SocketAddr>, caller: &Identity, headers: &HeaderMap, reads: bool) -> Outcome<Option<Seat>> {
+    async fn seat(&self, from: Option<SocketAddr>, caller: &Identity, headers: &HeaderMap, work: Work) -> Outcome<Option<Seat>> {
         let Some(from) = from else { return Ok(None) };
-        let seats = match reads {
+        let seats = match work {
             _ if nodes::name_of(caller).is_some() => &self.nodes,
-            true => &self.reads,
-            false => &self.writes,
+            Work::Read => &self.reads,
+            Work::LargeList => &self.large_lists,
+            Work::Write => &self.writes,
         };
-        match tokio::time::timeout(SEAT_PATIENCE, Seats::take(seats, flow(caller, from, headers))).await {
-            Ok(Some(seat)) => Ok(Some(seat)),
-            Ok(None) | Err(_) => Err(full()),
+        let flow = flow(caller, from, headers);
+        // Whoever asks for little is not sent away because others ask for much. And a connection that waits costs no time, while one that
+        // is refused may ask again at once (docs/performance.md).
+        if seats.are_crowded_by(&flow, WAITING_REQUESTS) {
+            return Err(full());
         }
+        tokio::time::timeout(SEAT_PATIENCE, seats.take(&flow)).await.map(Some).map_err(|_| full())
     }
 }
 
 impl Exchange {
-    /// To be called before a request without a body is worked on.
+    /// To be called before a request is worked on. Those with a body, and lists, get their seats later.
     pub(crate) async fn sit(&self, target: &Target, verb: Verb) -> Outcome<()> {
         let works = match target {
             Target::Resource(path) => !path.subresource.as_deref().is_some_and(|part| FROM_NODES.contains(&part)),
             _ => false,
         };
-        if works && matches!(verb, Verb::Get | Verb::List) {
-            self.keep(self.state.fairness.seat(self.peer, &self.caller, &self.headers, true).await?);
-        }
-        Ok(())
+        if works && verb == Verb::Get { self.wait_for_seat(Work::Read).await } else { Ok(()) }
+    }
+
+    /// To be called before a collection is read. `bytes`: stored ones that may have to be looked at.
+    pub(crate) async fn sit_to_list(&self, bytes: usize) -> Outcome<()> {
+        self.wait_for_seat(if bytes < LARGE_LIST_BYTES { Work::Read } else { Work::LargeList }).await
     }
 
     /// Reads the whole body, then waits for a seat: who sends slowly keeps none from others.
@@ -103,125 +130,54 @@ impl Exchange {
         let mut arrived = self.peer.map(|_| all.begin(&self.caller));
         let charge = |bytes| if arrived.as_mut().is_none_or(|arrived| arrived.add(bytes)) { Ok(()) } else { Err(full()) };
         let bytes = body::read(body, charge).await?;
-        self.keep(fairness.seat(self.peer, &self.caller, &self.headers, false).await?);
+        self.wait_for_seat(Work::Write).await?;
         Ok(bytes)
     }
 
-    /// Until the request is answered.
-    fn keep(&self, seat: Option<Seat>) {
-        if let Some(seat) = seat {
-            // A request has one body, so there is none yet.
+    /// It is kept until the request is answered.
+    async fn wait_for_seat(&self, work: Work) -> Outcome<()> {
+        if let Some(seat) = self.state.fairness.seat(self.peer, &self.caller, &self.headers, work).await? {
+            // A request asks once, so there is none yet.
             let _ = self.seat.set(seat);
         }
-    }
-}
-
-struct Seats(Mutex<Queues>);
-
-struct Queues {
-    free: usize,
-    waiting: FairQueue<oneshot::Sender<()>>,
-}
-
-impl Default for Seats {
-    fn default() -> Self {
-        Seats(Mutex::new(Queues { free: SEATS, waiting: FairQueue::default() }))
-    }
-}
-
-/// Held while a request is worked on.
-pub(crate) struct Seat(Arc<Seats>);
-
-impl Drop for Seat {
-    fn drop(&mut self) {
-        self.0.pass_on();
-    }
-}
-
-/// A request in its queue. One that is given up leaves it, or hands on the seat that it was called to.
-struct Waiting<'a> {
-    seats: &'a Seats,
-    flow: Flow,
-    called: oneshot::Receiver<()>,
-}
-
-impl Drop for Waiting<'_> {
-    fn drop(&mut self) {
-        self.called.close();
-        if self.called.try_recv().is_ok() {
-            self.seats.pass_on();
-        } else {
-            self.seats.lock().waiting.retain(&self.flow, |call| !call.is_closed());
-        }
-    }
-}
-
-impl Seats {
-    /// None: too many wait.
-    async fn take(seats: &Arc<Self>, flow: Flow) -> Option<Seat> {
-        let mut waiting = {
-            let mut state = seats.lock();
-            if state.free > 0 {
-                state.free -= 1;
-                return Some(Seat(Arc::clone(seats)));
-            }
-            // Whoever asks for little is not sent away because others ask for much. And a connection that waits costs no time, while one
-            // that is refused may ask again at once (docs/performance.md).
-            if state.waiting.len() >= WAITING_REQUESTS && state.waiting.has_any_of(&flow) {
-                return None;
-            }
-            let (call, called) = oneshot::channel();
-            state.waiting.push(&flow, call);
-            Waiting { seats, flow, called }
-        };
-        // Whoever calls has counted the seat as taken; the sender is only dropped with the server.
-        (&mut waiting.called).await.ok().map(|()| Seat(Arc::clone(seats)))
-    }
-
-    /// Gives a free seat to the next who still wants it.
-    fn pass_on(&self) {
-        let mut state = self.lock();
-        while let Some(call) = state.waiting.pop() {
-            if call.send(()).is_ok() {
-                return;
-            }
-        }
-        state.free += 1;
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Queues> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        Ok(())
     }
 }
 
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests {
-    use std::sync::OnceLock;
+    use std::sync::{Arc, Mutex, OnceLock};
 
     use futures::{FutureExt, future::join_all};
+    use piecework_json::json;
+    use tower::ServiceExt;
 
     use super::*;
-    use crate::query::Query;
+    use crate::{
+        query::Query,
+        state::Peer,
+        tests::{CONFIGMAPS, request, server},
+    };
 
     fn client(port: u16) -> SocketAddr {
         ([127, 0, 0, 1], port).into()
     }
 
-    async fn all_of(seats: &Arc<Seats>) -> Vec<Seat> {
-        join_all((0..SEATS).map(|_| Seats::take(seats, [0; 3]))).await.into_iter().flatten().collect()
+    fn all_of(seats: &Seats) -> Vec<Seat> {
+        std::iter::from_fn(|| seats.take(&[0; 3]).now_or_never()).collect()
     }
 
     #[tokio::test]
     async fn users_take_turns_and_so_do_their_programs() {
         let fairness = Fairness::default();
-        let mut taken = all_of(&fairness.writes).await;
+        let mut taken = all_of(&fairness.writes);
         let order = Mutex::new(Vec::new());
         let ask = |(user, program, port): (&'static str, &'static str, u16)| {
             let (fairness, order) = (&fairness, &order);
             async move {
                 let headers = HeaderMap::from_iter([(USER_AGENT, program.parse().unwrap())]);
-                let _seat = fairness.seat(Some(client(port)), &Identity::new(user, &[]), &headers, false).await.unwrap();
+                let _seat = fairness.seat(Some(client(port)), &Identity::new(user, &[]), &headers, Work::Write).await.unwrap();
                 order.lock().unwrap().push(port);
             }
         };
@@ -233,46 +189,53 @@ mod tests {
         asked.await;
         assert_eq!(*order.lock().unwrap(), [1, 5, 4, 6, 2, 3, 1]);
         drop(taken);
-        let state = fairness.writes.lock();
-        assert_eq!((state.free, state.waiting.len()), (SEATS, 0));
-    }
-
-    #[tokio::test]
-    async fn who_gives_up_keeps_no_seat() {
-        let seats = Arc::new(Seats::default());
-        let mut taken = all_of(&seats).await;
-        let mut given_up = Box::pin(Seats::take(&seats, [2; 3]));
-        let mut called = Box::pin(Seats::take(&seats, [3; 3]));
-        assert!((&mut given_up).now_or_never().is_none() && (&mut called).now_or_never().is_none());
-        drop(given_up);
-        assert_eq!(seats.lock().waiting.len(), 1);
-        taken.pop();
-        // It has its seat and goes before it looks.
-        drop(called);
-        assert_eq!(seats.lock().free, 1);
+        assert_eq!(all_of(&fairness.writes).len(), SEATS);
     }
 
     #[tokio::test]
     async fn more_are_refused() {
         let fairness = Fairness::default();
-        let _taken = all_of(&fairness.reads).await;
+        let _taken = all_of(&fairness.reads);
         let (admin, node) = (Identity::new("admin", &["system:masters"]), Identity::new("system:node:n", &["system:nodes"]));
         let headers = HeaderMap::new();
-        let ask = |from, caller, reads| fairness.seat(from, caller, &headers, reads).boxed();
-        let mut waiting: Vec<_> = (0..WAITING_REQUESTS).map(|_| ask(Some(client(1)), &admin, true)).collect();
+        let ask = |from, caller, work| fairness.seat(from, caller, &headers, work).boxed();
+        let mut waiting: Vec<_> = (0..WAITING_REQUESTS).map(|_| ask(Some(client(1)), &admin, Work::Read)).collect();
         assert!(waiting.iter_mut().all(|one| one.now_or_never().is_none()));
-        let Err(Failure::Status(refusal)) = ask(Some(client(1)), &admin, true).await else { panic!("not refused") };
+        let Err(Failure::Status(refusal)) = ask(Some(client(1)), &admin, Work::Read).await else { panic!("not refused") };
         assert_eq!((refusal.code, refusal.details.unwrap().retry_after_seconds), (429, Some(FULL_RETRY_SECONDS)));
         // Somebody else may wait. What this process itself asks needs no seat, and writes and nodes have their own.
-        assert!(ask(Some(client(2)), &admin, true).now_or_never().is_none());
-        assert!(matches!(ask(None, &admin, true).await, Ok(None)));
-        assert!(matches!(ask(Some(client(2)), &admin, false).await, Ok(Some(_))));
-        assert!(matches!(ask(Some(client(2)), &node, true).await, Ok(Some(_))));
+        assert!(ask(Some(client(2)), &admin, Work::Read).now_or_never().is_none());
+        assert!(matches!(ask(None, &admin, Work::Read).await, Ok(None)));
+        assert!(matches!(ask(Some(client(2)), &admin, Work::Write).await, Ok(Some(_))));
+        assert!(matches!(ask(Some(client(2)), &node, Work::Read).await, Ok(Some(_))));
+    }
+
+    #[tokio::test]
+    async fn only_large_lists_wait_for_large_lists() {
+        let server = server().await;
+        let large = json!({"metadata": {"name": "large"}, "data": {"a": "x".repeat(LARGE_LIST_BYTES)}});
+        let version = server.post(CONFIGMAPS, &large).await.expect(201)["metadata"]["resourceVersion"].as_str().unwrap().to_owned();
+        let _taken = all_of(&server.api.state.fairness.large_lists);
+        tokio::time::pause();
+        let rows = [
+            (CONFIGMAPS.to_owned(), 429),
+            ("/api/v1/configmaps?limit=500".to_owned(), 429),
+            (format!("{CONFIGMAPS}?watch=true"), 429),
+            (format!("{CONFIGMAPS}?watch=true&resourceVersion={version}"), 200),
+            (format!("{CONFIGMAPS}?fieldSelector=metadata.name%3Dlarge"), 200),
+            (format!("{CONFIGMAPS}/large"), 200),
+            ("/api/v1/namespaces/kube-system/configmaps".to_owned(), 200),
+        ];
+        for (path, code) in rows {
+            let mut request = request("GET", &path, &[], Body::empty());
+            request.extensions_mut().insert(Peer(client(1)));
+            assert_eq!(server.admin.clone().oneshot(request).await.unwrap().status(), code, "{path}");
+        }
     }
 
     #[tokio::test]
     async fn nodes_write_while_others_fill_the_room_for_bodies() {
-        let server = crate::tests::server().await;
+        let server = server().await;
         let state = &server.api.state;
         let _others: Vec<_> = (1..usize::BITS)
             .map(|number| {

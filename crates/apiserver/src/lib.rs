@@ -27,7 +27,6 @@ mod discovery;
 mod event_expiry;
 mod eviction;
 mod failure;
-mod fair_queue;
 mod fairness;
 mod get;
 mod health;

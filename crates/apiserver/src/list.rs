@@ -40,7 +40,7 @@ pub(crate) struct Listed {
 pub(crate) async fn list(exchange: &Exchange, path: &ResourcePath) -> Outcome<Response<Body>> {
     let representation = negotiation::representation(&exchange.headers, Shape::List)?;
     let options = list_options::read(&exchange.query, path.kind, Purpose::List)?;
-    let listed = collect(&exchange.state, path.kind, path.namespace.as_deref(), &options).await?;
+    let listed = collect_in_turn(exchange, path, &options).await?;
     answer(exchange, path.kind, listed, representation, Vec::new())
 }
 
@@ -58,15 +58,40 @@ pub(crate) fn answer(
     })
 }
 
-pub(crate) async fn collect(state: &State, kind: &Kind, namespace: Option<&str>, options: &ListOptions) -> Outcome<Listed> {
+/// For a request that has no seat yet.
+pub(crate) async fn collect_in_turn(exchange: &Exchange, path: &ResourcePath, options: &ListOptions) -> Outcome<Listed> {
+    let (state, kind, namespace) = (&exchange.state, path.kind, path.namespace.as_deref());
+    // A revision of the future is waited for without a seat.
     let at = snapshot(state, options).await?;
-    let single = options.fields.name().filter(|_| at.is_none() && (namespace.is_some() || !kind.namespaced()));
-    if let Some(name) = single {
+    let looked_at = match only_name(kind, namespace, options, at) {
+        Some(_) => 0,
+        None => state.store.held(&keys::collection(kind, namespace)).in_directory,
+    };
+    exchange.sit_to_list(looked_at).await?;
+    collect_at(state, kind, namespace, options, at).await
+}
+
+pub(crate) async fn collect(state: &State, kind: &Kind, namespace: Option<&str>, options: &ListOptions) -> Outcome<Listed> {
+    collect_at(state, kind, namespace, options, snapshot(state, options).await?).await
+}
+
+/// Of the one object that can match, if it can be looked up.
+fn only_name<'a>(kind: &Kind, namespace: Option<&str>, options: &'a ListOptions, at: Option<Revision>) -> Option<&'a str> {
+    options.fields.name().filter(|_| at.is_none() && (namespace.is_some() || !kind.namespaced()))
+}
+
+async fn collect_at(
+    state: &State,
+    kind: &Kind,
+    namespace: Option<&str>,
+    options: &ListOptions,
+    mut at: Option<Revision>,
+) -> Outcome<Listed> {
+    if let Some(name) = only_name(kind, namespace, options, at) {
         return by_name(state, kind, namespace, name, options).await;
     }
     let prefix = keys::collection(kind, namespace);
     let mut start = options.token.as_ref().map(|token| format!("{prefix}{}", token.start));
-    let mut at = at;
     let (mut items, mut bytes) = (Vec::new(), 0);
     let mut chunk = match (options.limit, options.selects_all()) {
         (0, _) => 0,

@@ -17,8 +17,8 @@ use tokio::time::Instant;
 
 use crate::fairness::{FULL_RETRY_SECONDS, SEAT_PATIENCE};
 
-/// From one refusal to the next.
-const INTERVAL: Duration = Duration::from_secs(FULL_RETRY_SECONDS as u64);
+/// Least time between two refusals for overload on one connection, as far as `SEAT_PATIENCE` allows: what it was told to wait.
+const REFUSAL_INTERVAL: Duration = Duration::from_secs(FULL_RETRY_SECONDS as u64);
 
 /// Marks an answer that is such a refusal. Its code does not tell: what a Pod answers is passed on as it is.
 #[derive(Clone, Copy)]
@@ -43,7 +43,7 @@ impl Refusals {
         let now = Instant::now();
         let mut next = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let turn = next.map_or(now, |next| next.min(came + SEAT_PATIENCE).max(now));
-        *next = (*next).max(Some(turn + INTERVAL));
+        *next = (*next).max(Some(turn + REFUSAL_INTERVAL));
         Some(turn)
     }
 }
@@ -75,7 +75,7 @@ mod tests {
     async fn who_waits_as_told_is_refused_at_once_and_who_does_not_has_to() {
         let refusals = Refusals::default();
         assert_eq!(sent(&refusals, vec![overloaded()]).await, [0]);
-        tokio::time::advance(INTERVAL).await;
+        tokio::time::advance(REFUSAL_INTERVAL).await;
         assert_eq!(sent(&refusals, vec![overloaded()]).await, [0]);
         assert_eq!(sent(&refusals, vec![overloaded(); 3]).await, [1, 2, 3]);
     }

@@ -13,6 +13,7 @@ use http::HeaderMap;
 use hyper::upgrade::OnUpgrade;
 use jiff::Timestamp;
 use piecework_api::strategy;
+use piecework_fairness::Seat;
 use piecework_store::Store;
 use tokio::sync::watch;
 
@@ -24,7 +25,7 @@ use crate::{
     clock::Clock,
     decoded::DecodedObjects,
     discovery::Documents,
-    fairness::{Fairness, Seat},
+    fairness::Fairness,
     identifiers::Identifiers,
     metrics::Metrics,
     node_agents::NodeAgents,

@@ -5,7 +5,6 @@
 
 use std::{
     collections::BTreeMap,
-    hash::{DefaultHasher, Hash, Hasher},
     sync::{Mutex, MutexGuard, PoisonError},
 };
 
@@ -45,9 +44,7 @@ impl WaitingBodies {
 /// Whoever has a namespace can make any number of ServiceAccounts in it.
 pub(crate) fn sender(identity: &Identity) -> u64 {
     let namespace = identity.user.strip_prefix("system:serviceaccount:").and_then(|rest| rest.split(':').next());
-    let mut hasher = DefaultHasher::new();
-    namespace.ok_or(&identity.user).hash(&mut hasher);
-    hasher.finish()
+    piecework_fairness::name(namespace.ok_or(&identity.user))
 }
 
 impl Arrived<'_> {

@@ -3,7 +3,7 @@
 //! In: checked options, the store's changes. Out: newline-delimited events, frames of protobuf, or messages of a WebSocket, as they happen.
 //! Never: an event twice or out of order; an open stream after its timeout or the server's shutdown.
 
-use std::{collections::VecDeque, pin::Pin, sync::Arc, time::Duration};
+use std::{collections::VecDeque, pin::Pin, time::Duration};
 
 use axum::body::Body;
 use bytes::Bytes;
@@ -11,7 +11,7 @@ use futures::{Stream, StreamExt, stream};
 use http::{HeaderMap, HeaderValue, Response, StatusCode, header};
 use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
-use piecework_api::{kinds::Kind, status::Status};
+use piecework_api::status::Status;
 use piecework_store::{Batch, Change, Error as StoreError, Revision, Watch};
 use piecework_streaming::{negotiation::messages, send_lines};
 use tokio::time::{Interval, MissedTickBehavior, Sleep};
@@ -25,7 +25,7 @@ use crate::{
     negotiation::{self, Encoding, Representation, Shape},
     path::ResourcePath,
     render::{self, Include},
-    state::{Exchange, State, Stop, stopped},
+    state::{Exchange, Stop, stopped},
     streams,
     watch_events::EventWriter,
     watch_pacing::PacedWatch,
@@ -62,7 +62,7 @@ pub(crate) async fn watch(exchange: &Exchange, path: &ResourcePath) -> Outcome<R
     let encoding = negotiation::encoding_of(&exchange.headers, representation.kind().unwrap_or(kind.kind));
     let mut writer = EventWriter::new(exchange.state.clone(), kind, (representation, encoding), include, options.clone());
     let namespace = path.namespace.as_deref();
-    let start = start(&exchange.state, kind, namespace, &options, &mut writer).await?;
+    let start = start(exchange, path, &options, &mut writer).await?;
     // A revision of the future is waited for in silence: watch from now, and send nothing up to that revision.
     let current = exchange.state.store.revision().await?;
     let (changes, pending) = match exchange.state.store.watch(&keys::collection(kind, namespace), start.after.min(current)).await {
@@ -115,13 +115,7 @@ fn as_messages(head: HeaderMap, upgrade: OnUpgrade, chunks: impl Stream<Item = B
     response
 }
 
-async fn start(
-    state: &Arc<State>,
-    kind: &Kind,
-    namespace: Option<&str>,
-    options: &ListOptions,
-    writer: &mut EventWriter,
-) -> Outcome<Start> {
+async fn start(exchange: &Exchange, path: &ResourcePath, options: &ListOptions, writer: &mut EventWriter) -> Outcome<Start> {
     let wanted = options.revision.unwrap_or(0);
     let replay = match options.send_initial_events {
         Some(true) => true,
@@ -129,11 +123,11 @@ async fn start(
         None => wanted == 0,
     };
     if !replay {
-        let after = if wanted == 0 { state.store.revision().await? } else { wanted };
+        let after = if wanted == 0 { exchange.state.store.revision().await? } else { wanted };
         return Ok(Start { after, initial: VecDeque::new() });
     }
     let unpaged = ListOptions { limit: 0, version_match: Some(VersionMatch::NotOlderThan), ..options.clone() };
-    let listed = list::collect(state, kind, namespace, &unpaged).await?;
+    let listed = list::collect_in_turn(exchange, path, &unpaged).await?;
     Ok(aside::compute(listed.bytes, || present(listed, options, writer)))
 }
 
@@ -300,7 +294,10 @@ mod tests {
     use piecework_api::kinds;
     use piecework_store::{EmbeddedOptions, EmbeddedStore, Expect, Op, Store, Transaction};
 
+    use std::sync::Arc;
+
     use super::*;
+    use crate::state::State;
 
     /// A watch of ConfigMaps that has seen revision 1.
     fn events(state: &Arc<State>, changes: Watch) -> Events {

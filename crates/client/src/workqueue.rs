@@ -1,13 +1,14 @@
 //! Workqueue: keys to work on, each at most once at a time, with delays and per-key exponential retry (spec/jobs.md 4.1).
 //!
-//! In: keys, now or later, from informer handlers and workers. Out: keys in a deterministic order: first in, first out; delayed ones by due
-//! time.
+//! In: keys, now or later, from informer handlers and workers. Out: keys in a deterministic order: flows take turns, and within each it is
+//! first in, first out; delayed ones by due time.
 //! Never: hands a key to two workers at once; loses a key that was added while it was being worked on; reads the wall clock.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use piecework_fairness::FairQueue;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
@@ -16,16 +17,16 @@ pub use crate::backoff::RetryLimits;
 /// Delays are cut to this (a year), so that a due time always exists.
 const DELAY_LIMIT: Duration = Duration::from_secs(365 * 24 * 3600);
 
-/// Keys that an empty workqueue keeps room for.
-const KEPT_PLACES: usize = 256;
-
 /// When a delayed key is due, and its place among those due at the same time.
 type Due = (Instant, u64);
 
-#[derive(Debug)]
+/// Whose work a key is, and which part of it (`piecework_fairness::name` makes both). Flows take turns, and so do the parts of each.
+pub type Flow = [u64; 2];
+
 struct State<K> {
-    /// Keys to hand out, oldest first; none is in it twice.
-    ready: VecDeque<K>,
+    flow: Box<dyn Fn(&K) -> Flow + Send>,
+    /// Keys to hand out; none is in it twice.
+    ready: FairQueue<K>,
     /// Keys that wait: in `ready`, or added while being worked on.
     dirty: BTreeSet<K>,
     processing: BTreeSet<K>,
@@ -35,7 +36,6 @@ struct State<K> {
     failures: BTreeMap<K, u32>,
 }
 
-#[derive(Debug)]
 struct Shared<K> {
     state: Mutex<State<K>>,
     changed: Notify,
@@ -43,9 +43,14 @@ struct Shared<K> {
 }
 
 /// A handle to a queue; clones share it.
-#[derive(Debug)]
 pub struct Workqueue<K> {
     shared: Arc<Shared<K>>,
+}
+
+impl<K> std::fmt::Debug for Workqueue<K> {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        formatter.debug_struct("Workqueue").field("limits", &self.shared.limits).finish_non_exhaustive()
+    }
 }
 
 impl<K> Clone for Workqueue<K> {
@@ -59,7 +64,11 @@ impl<K: Ord + Clone> State<K> {
         if !self.dirty.insert(key.clone()) || self.processing.contains(&key) {
             return;
         }
-        self.ready.push_back(key);
+        self.line_up(key);
+    }
+
+    fn line_up(&mut self, key: K) {
+        self.ready.push(&(self.flow)(&key), key);
     }
 
     fn add_at(&mut self, key: K, at: Instant) {
@@ -97,11 +106,18 @@ impl<K: Ord + Clone> State<K> {
 }
 
 impl<K: Ord + Clone> Workqueue<K> {
+    /// All keys are of one flow.
     pub fn new(limits: RetryLimits) -> Self {
+        Self::fair(limits, |_| Flow::default())
+    }
+
+    /// `flow` is asked whenever a key begins to wait, and must not use this queue.
+    pub fn fair(limits: RetryLimits, flow: impl Fn(&K) -> Flow + Send + 'static) -> Self {
         Workqueue {
             shared: Arc::new(Shared {
                 state: Mutex::new(State {
-                    ready: VecDeque::new(),
+                    flow: Box::new(flow),
+                    ready: FairQueue::default(),
                     dirty: BTreeSet::new(),
                     processing: BTreeSet::new(),
                     delayed: BTreeMap::new(),
@@ -119,7 +135,7 @@ impl<K: Ord + Clone> Workqueue<K> {
         self.shared.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Adds the key to the end. A key that waits already stays where it is; one being worked on comes again after `done`.
+    /// Adds the key to the end of its flow. A key that waits already stays where it is; one being worked on comes again after `done`.
     pub fn add(&self, key: K) {
         self.state().add(key);
         self.shared.changed.notify_one();
@@ -175,7 +191,7 @@ impl<K: Ord + Clone> Workqueue<K> {
             let next_due = {
                 let mut state = self.state();
                 state.release_due(Instant::now());
-                if let Some(key) = state.ready.pop_front() {
+                if let Some(key) = state.ready.pop() {
                     state.dirty.remove(&key);
                     state.processing.insert(key.clone());
                     let more = !state.ready.is_empty() || !state.delayed.is_empty();
@@ -186,7 +202,6 @@ impl<K: Ord + Clone> Workqueue<K> {
                     }
                     return key;
                 }
-                state.ready.shrink_to(KEPT_PLACES);
                 state.delayed.first_key_value().map(|(due, _)| due.0)
             };
             match next_due {
@@ -206,7 +221,7 @@ impl<K: Ord + Clone> Workqueue<K> {
     pub fn done(&self, key: &K) {
         let mut state = self.state();
         if state.processing.remove(key) && state.dirty.contains(key) {
-            state.ready.push_back(key.clone());
+            state.line_up(key.clone());
             drop(state);
             self.shared.changed.notify_one();
         }
@@ -240,6 +255,18 @@ mod tests {
         let order = [take(&queue).await, take(&queue).await, take(&queue).await];
         assert_eq!(order, ["b", "a", "c"]);
         assert_eq!(queue.get().now_or_never(), None);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn flows_take_turns_also_with_keys_that_come_again() {
+        let queue = Workqueue::fair(LIMITS, |key: &&str| [piecework_fairness::name(&key[..1]), 0]);
+        queue.add("b1");
+        assert_eq!(queue.get().await, "b1");
+        for key in ["a1", "a2", "a3", "b1"] {
+            queue.add(key);
+        }
+        queue.done(&"b1");
+        assert_eq!([take(&queue).await, take(&queue).await, take(&queue).await], ["a1", "b1", "a2"]);
     }
 
     #[tokio::test(start_paused = true)]

@@ -81,7 +81,10 @@ async fn bytes_are_those_of_the_present(place: &impl Place) {
     store.commit(write(vec![delete("a/1", Expect::Anything), delete("b/1", Expect::Anything)])).await.unwrap();
     assert_eq!(held(&*store), (one, [one, 0]));
     drop(store);
-    assert_eq!(held(&*place.open().await), (one, [one, 0]));
+    let store = place.open().await;
+    assert_eq!(held(&*store), (one, [one, 0]));
+    set(&*store, "a/below/1", "x").await;
+    assert_eq!(held(&*store), (2 * one + 6, [2 * one + 6, 0]));
 }
 
 async fn expectations(place: &impl Place) {

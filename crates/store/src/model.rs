@@ -91,7 +91,7 @@ pub struct Committed {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Held {
     pub all: usize,
-    /// Those whose key is the directory that was asked for, and a name without a slash.
+    /// Those whose key begins with the directory that was asked for.
     pub in_directory: usize,
 }
 

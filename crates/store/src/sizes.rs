@@ -3,6 +3,7 @@
 //! In: entries that come and go. Out: bytes. Never: a place for a directory without entries.
 
 use std::collections::BTreeMap;
+use std::ops::Bound;
 
 use crate::history::change_bytes;
 use crate::model::{Entry, Held};
@@ -28,6 +29,7 @@ impl Sizes {
     }
 
     pub(super) fn held(&self, directory: &str) -> Held {
-        Held { all: self.all, in_directory: self.by_directory.get(directory).copied().unwrap_or(0) }
+        let from = self.by_directory.range::<str, _>((Bound::Included(directory), Bound::Unbounded));
+        Held { all: self.all, in_directory: from.take_while(|(below, _)| below.starts_with(directory)).map(|(_, bytes)| bytes).sum() }
     }
 }

@@ -90,6 +90,21 @@ async fn too_much_is_refused() {
     assert!(served.status(b"\x16\x03 nonsense\r\n\r\n").await.starts_with("HTTP/1.1 400"));
 }
 
+#[tokio::test]
+async fn who_asks_again_at_once_is_refused_no_sooner_than_it_was_told() {
+    let served = served().await;
+    served.server.api.limit_store(1);
+    let body = r#"{"metadata":{"name":"a"}}"#;
+    let head = format!("POST {CONFIGMAPS} HTTP/1.1\r\nHost: localhost\r\nContent-Length: {}\r\n", body.len());
+    let (mut client, begun) = (served.connect().await, tokio::time::Instant::now());
+    client.write_all(format!("{head}\r\n{body}{head}Connection: close\r\n\r\n{body}").as_bytes()).await.unwrap();
+    client.flush().await.unwrap();
+    let mut answers = String::new();
+    client.read_to_string(&mut answers).await.unwrap();
+    assert_eq!(answers.matches("HTTP/1.1 429").count(), 2, "{answers}");
+    assert!(begun.elapsed().as_secs() >= crate::fairness::FULL_RETRY_SECONDS.into());
+}
+
 /// A client that is refused before its body arrived hears why, may send the body all the same, and keeps its connection.
 #[tokio::test]
 async fn refused_before_the_body() {

@@ -34,6 +34,7 @@ use piecework_client::{
     recorder::{EventNote, EventType, Recorder},
     workqueue::Workqueue,
 };
+use piecework_fairness::name;
 use piecework_reconcile::{
     gc::{Action, FOREGROUND_FINALIZER, ORPHAN_FINALIZER, OwnerState, Propagation, Step, collect},
     ownership::{self, has_finalizer},
@@ -51,7 +52,8 @@ const COMPONENT: &str = "garbage-collector-controller";
 type Key = (usize, String);
 
 pub(crate) fn start(informers: &mut Informers, client: &Client, clock: &Arc<dyn Clock>, tasks: &mut Tasks) {
-    let queue: Workqueue<Key> = Workqueue::new(CATCH_UP);
+    // Namespaces take turns: one of them may have lost a hundred thousand Jobs.
+    let queue = Workqueue::fair(CATCH_UP, |(_, key): &Key| [name(key.split_once('/').map(|(namespace, _)| namespace)), 0]);
     let kinds = Arc::new(Kinds::new(informers));
     informers.each(&mut Follow { kinds: &kinds, queue: &queue });
     let recorder = Recorder::new(client.clone(), COMPONENT, clock.clone());

@@ -31,8 +31,9 @@ use piecework_client::{
     clock::Clock,
     informer::{Cache, Delta, object_key},
     recorder::Recorder,
-    workqueue::Workqueue,
+    workqueue::{Flow, Workqueue},
 };
+use piecework_fairness::name;
 use piecework_reconcile::{
     job::{OWN_MANAGER, Settings, conditions, known, reconcile},
     label_selector,
@@ -53,7 +54,8 @@ pub(crate) fn start(informers: &mut Informers, client: &Client, clock: &Arc<dyn 
     };
     let settings = Settings { backoff_cap: cap, managed_by, unmanaged, ..Settings::default() };
     let memory = Memory::new(settings.clone());
-    let queue: Workqueue<String> = Workqueue::new(RETRY);
+    let cached = informers.jobs.cache.clone();
+    let queue = Workqueue::fair(RETRY, move |key: &String| cached.get(key).map(|job| flow(&job)).unwrap_or_default());
     let orphan_queue: Workqueue<String> = Workqueue::new(RETRY);
     // In this order: Jobs that are looked at again find that they still wait for their new Pods.
     tasks.after_jumps({
@@ -95,6 +97,13 @@ pub(crate) fn start(informers: &mut Informers, client: &Client, clock: &Arc<dyn 
             work(orphan_queue, "orphan pod", |key| orphans.sync(key)).await;
         });
     }
+}
+
+/// Those who create Jobs faster than they are worked on keep only their own waiting: namespaces take turns, and within each
+/// the priority classes.
+fn flow(job: &Job) -> Flow {
+    let class = job.spec.as_ref().and_then(|spec| spec.template.spec.as_ref()?.priority_class_name.as_deref());
+    [name(&job.metadata.namespace), name(class)]
 }
 
 struct Controller {

@@ -5,9 +5,10 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use k8s_openapi::api::core::v1::ConfigMap;
+use k8s_openapi::api::core::v1::{ConfigMap, Pod};
 use piecework_client::clock::Clock;
 use piecework_client::recorder::Recorder;
+use piecework_fairness::{Seat, Seats, name};
 use piecework_runtime::Runtime;
 use tokio::sync::{Semaphore, watch};
 
@@ -42,7 +43,7 @@ pub struct Context {
     pub network: Network,
     pub config_maps: SharedReads<Option<Arc<ConfigMap>>>,
     pub(super) authority: Authority,
-    pub starts: Semaphore,
+    starts: Seats,
     pub pulls: Semaphore,
     /// Pods that the node asks to leave, by uid: why. Their workers look.
     pub evictions: watch::Sender<BTreeMap<String, Evicted>>,
@@ -52,6 +53,13 @@ pub struct Context {
     pub pressures: watch::Sender<Pressures>,
     /// Pods that the node takes.
     pub max_pods: u32,
+}
+
+/// What a node makes only so many of at a time.
+#[derive(Clone, Copy, Hash)]
+pub enum Making {
+    Sandbox,
+    Container,
 }
 
 impl Context {
@@ -87,13 +95,20 @@ impl Context {
             network,
             config_maps: SharedReads::default(),
             authority: Authority::default(),
-            starts: Semaphore::new(CONCURRENT_STARTS),
+            starts: Seats::new(CONCURRENT_STARTS),
             pulls: Semaphore::new(CONCURRENT_PULLS),
             evictions: watch::Sender::default(),
             new_pods: NewPods::default(),
             pressures: watch::Sender::default(),
             max_pods: options.max_pods,
         }
+    }
+
+    /// To be held while it is made. A node may have a thousand Pods that wait: namespaces take turns, and within each the priority classes.
+    /// So do sandboxes and containers, or no container would start before the last of those Pods has its sandbox.
+    pub async fn turn_to_make(&self, pod: &Pod, what: Making) -> Seat {
+        let class = pod.spec.as_ref().and_then(|spec| spec.priority_class_name.as_deref());
+        self.starts.take(&[name(&pod.metadata.namespace), name(class), name(what)]).await
     }
 
     /// The Pod has to leave this node.

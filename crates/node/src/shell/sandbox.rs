@@ -8,7 +8,7 @@ use std::path::PathBuf;
 use k8s_openapi::api::core::v1::Pod;
 use piecework_runtime::{Error, resolver};
 
-use super::context::Context;
+use super::context::{Context, Making};
 use super::paths::uid_of_log_directory;
 use super::{disk, events, records, volume};
 use crate::pod::observed::Observation;
@@ -16,8 +16,7 @@ use crate::resolve::{dns, sandbox::sandbox_spec};
 
 /// Namespaces, network, cgroup.
 pub async fn create(context: &Context, pod: &Pod) -> Observation {
-    // The semaphore is never closed; without a permit the start would only be less orderly.
-    let _permit = context.starts.acquire().await.ok();
+    let _turn = context.turn_to_make(pod, Making::Sandbox).await;
     match make(context, pod).await {
         Ok(ip) => Observation::SandboxReady { ip },
         Err(message) => {

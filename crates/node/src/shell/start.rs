@@ -10,7 +10,7 @@ use k8s_openapi::api::core::v1::{Container, Pod};
 use piecework_client::complaint::plain;
 use piecework_runtime::{ContainerSpec, ContainerState, ContainerStatus};
 
-use super::context::Context;
+use super::context::{Context, Making};
 use super::pod_volumes::{PodVolumes, places};
 use super::{disk, events, follow, sources};
 use crate::limits::LOGS_OF_EARLIER_RUNS;
@@ -159,8 +159,7 @@ async fn try_start(
         logs_made.map_err(|error| create(format!("{}: {error}", logs.display())))
     });
     prepared.await.map_err(create)??;
-    // The semaphore is never closed; without a permit the start would only be less orderly.
-    let _permit = context.starts.acquire().await.ok();
+    let _turn = context.turn_to_make(pod, Making::Container).await;
     let specification = ContainerSpec { sees_processes_of, ..specification };
     context.runtime.start_container(&specification).await.map_err(|error| create(error.to_string()))
 }

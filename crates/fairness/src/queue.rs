@@ -5,7 +5,8 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-pub(crate) struct FairQueue<T> {
+#[derive(Debug)]
+pub struct FairQueue<T> {
     /// With those of its parts.
     len: usize,
     /// Only the narrowest flows have any.
@@ -23,15 +24,19 @@ impl<T> Default for FairQueue<T> {
 }
 
 impl<T> FairQueue<T> {
-    pub(crate) fn len(&self) -> usize {
+    pub fn len(&self) -> usize {
         self.len
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.len == 0
     }
 
     pub(crate) fn has_any_of(&self, flow: &[u64]) -> bool {
         flow.iter().try_fold(self, |whole, name| whole.parts.get(name)).is_some_and(|part| part.len > 0)
     }
 
-    pub(crate) fn push(&mut self, flow: &[u64], item: T) {
+    pub fn push(&mut self, flow: &[u64], item: T) {
         self.len += 1;
         let Some((name, rest)) = flow.split_first() else { return self.items.push_back(item) };
         let part = self.parts.entry(*name).or_default();
@@ -42,7 +47,7 @@ impl<T> FairQueue<T> {
     }
 
     /// The one whose turn it is.
-    pub(crate) fn pop(&mut self) -> Option<T> {
+    pub fn pop(&mut self) -> Option<T> {
         self.len = self.len.checked_sub(1)?;
         let Some(&name) = self.turns.front() else { return self.items.pop_front() };
         self.turns.rotate_left(1);
