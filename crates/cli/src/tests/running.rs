@@ -233,8 +233,8 @@ async fn an_interrupt_does_not_wait_for_the_manifest() {
     let pipe = house.directory.path().join("pipe");
     assert!(std::process::Command::new("mkfifo").arg(&pipe).status().unwrap().success());
     let file = pipe.display().to_string();
-    // Opens when somebody reads, and writes nothing.
-    let writer = std::thread::spawn(move || std::fs::OpenOptions::new().write(true).open(pipe).map(drop));
+    // Opens when somebody reads, writes nothing, and stays open: its end would be that of the manifest.
+    let writer = std::thread::spawn(move || std::fs::OpenOptions::new().write(true).open(pipe));
     let done = run(&house, file, tokio::task::yield_now()).await;
     assert_eq!((done.code, done.err.as_str()), (130, "interrupted\n"), "{done:?}");
     writer.join().unwrap().unwrap();
