@@ -151,11 +151,12 @@ mod tests {
 
     use futures::{FutureExt, future::join_all};
     use piecework_json::json;
-    use tower::ServiceExt;
 
     use super::*;
     use crate::{
+        authentication::Caller,
         query::Query,
+        request::handle,
         state::Peer,
         tests::{CONFIGMAPS, request, server},
     };
@@ -229,7 +230,8 @@ mod tests {
         for (path, code) in rows {
             let mut request = request("GET", &path, &[], Body::empty());
             request.extensions_mut().insert(Peer(client(1)));
-            assert_eq!(server.admin.clone().oneshot(request).await.unwrap().status(), code, "{path}");
+            request.extensions_mut().insert(Caller(Arc::new(Identity::new("admin", &["system:masters"]))));
+            assert_eq!(handle(server.api.state.clone(), request).await.status(), code, "{path}");
         }
     }
 

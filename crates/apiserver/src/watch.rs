@@ -291,10 +291,10 @@ async fn tick(interval: &mut Option<Interval>) {
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests {
+    use std::sync::Arc;
+
     use piecework_api::kinds;
     use piecework_store::{EmbeddedOptions, EmbeddedStore, Expect, Op, Store, Transaction};
-
-    use std::sync::Arc;
 
     use super::*;
     use crate::state::State;

@@ -1,7 +1,7 @@
 //! Pods that have no node and have yet to be told why.
 //!
-//! In: the decisions of a round. Out: those that are carried out now. Never: holds back anything but such news; gives out a decision about a
-//! Pod that was decided anew since, or that waits no longer.
+//! In: the decisions of a round. Out: those that are carried out now. Never: holds back anything but such news; gives out a decision about
+//! a Pod that was decided anew since, or that waits no longer.
 //!
 //! Each of them is a write. No Pod is bound before a round has ended, so thousands of them at once would leave the nodes idle.
 
