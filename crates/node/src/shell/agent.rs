@@ -50,7 +50,7 @@ pub async fn run(
     let shared = Arc::clone(&context);
     let network = shared.network.ready();
     tokio::pin!(network);
-    let records = records::load_all(&context).await;
+    let records = records::load_all(context.paths.records()).await;
     let facts = &context.facts;
     let capacity =
         Requests { cpu_millis: facts.cpu_millis, memory_bytes: facts.memory_bytes, storage_bytes: facts.ephemeral_storage_bytes };

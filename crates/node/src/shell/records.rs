@@ -5,21 +5,27 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use super::context::Context;
 use super::disk;
 use crate::pod::record::Record;
 
 const SUFFIX: &str = ".json";
+/// The extension of a record while it is written.
+const DRAFT: &str = "draft";
 
-/// Every record of this machine, by uid.
-pub async fn load_all(context: &Context) -> BTreeMap<String, Record> {
-    let directory = context.paths.records();
+/// Every record in the directory, by uid. To be called before any is saved: the drafts of an agent that was killed are removed.
+pub async fn load_all(directory: PathBuf) -> BTreeMap<String, Record> {
     let mut records = BTreeMap::new();
     for name in disk::names(directory.clone()).await {
-        let Some(uid) = name.strip_suffix(SUFFIX).map(str::to_owned) else { continue };
         let path = directory.join(&name);
+        if path.extension().is_some_and(|extension| extension == DRAFT)
+            && let Err(error) = remove(&path)
+        {
+            tracing::warn!(name, %error, "cannot remove the draft of a record; the next start of the agent tries again");
+        }
+        let Some(uid) = name.strip_suffix(SUFFIX).map(str::to_owned) else { continue };
         let read = disk::work(move || std::fs::read(path)).await;
         match read.map(|bytes| bytes.map(|bytes| serde_json::from_slice(&bytes))) {
             Ok(Ok(Ok(record))) => {
@@ -45,7 +51,7 @@ pub async fn save(context: &Context, uid: &str, record: &Record) -> bool {
         }
     };
     let written = disk::work(move || {
-        let draft = path.with_extension("draft");
+        let draft = path.with_extension(DRAFT);
         std::fs::write(&draft, bytes)?;
         std::fs::rename(&draft, &path)
     });
@@ -61,5 +67,20 @@ pub fn remove(path: &Path) -> io::Result<()> {
     match std::fs::remove_file(path) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
         _ => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+
+    #[tokio::test]
+    async fn a_draft_is_no_record_and_does_not_stay() {
+        let directory = tempfile::tempdir().unwrap();
+        std::fs::write(directory.path().join("kept.json"), serde_json::to_vec(&Record::default()).unwrap()).unwrap();
+        std::fs::write(directory.path().join("cut-off.draft"), "").unwrap();
+        assert_eq!(load_all(directory.path().to_owned()).await.into_keys().collect::<Vec<_>>(), ["kept"]);
+        assert_eq!(disk::names(directory.path().to_owned()).await, ["kept.json"]);
     }
 }
