@@ -51,6 +51,8 @@ pub enum Flood {
     Jobs,
     /// All of 10,000 ConfigMaps, without pages.
     Lists,
+    /// The same, and nobody reads the answers.
+    UnreadLists,
 }
 
 /// What became of the requests of one client, or of all.
@@ -86,6 +88,7 @@ pub async fn run(fleet: &Fleet, options: &OverloadOptions) -> anyhow::Result<Vec
                 Flood::ConfigMaps => flood.spawn(create(Api::namespaced(client, NAMESPACE), config_map(""), name, end)),
                 Flood::Jobs => flood.spawn(create(Api::namespaced(client, NAMESPACE), job("", 1, 1, "NonIndexed")?, name, end)),
                 Flood::Lists => flood.spawn(list(client, end)),
+                Flood::UnreadLists => flood.spawn(list_without_reading(client, end)),
             };
         }
     }
@@ -100,6 +103,7 @@ pub async fn run(fleet: &Fleet, options: &OverloadOptions) -> anyhow::Result<Vec
         Flood::ConfigMaps => (created(Api::<ConfigMap>::namespaced(own, NAMESPACE)).await?, "new ConfigMaps"),
         Flood::Jobs => (created(Api::<Job>::namespaced(own, NAMESPACE)).await?, "new Jobs"),
         Flood::Lists => (done, "large lists"),
+        Flood::UnreadLists => (done, "large lists that they do not read"),
     };
     ensure!(there >= done, "{done} objects were acknowledged, {there} are there");
     let OverloadOptions { clients, requests, seconds, servers, .. } = options;
@@ -152,7 +156,7 @@ async fn prepare(client: kube::Client, flood: Flood) -> kube::Result<()> {
     namespace.metadata.name = Some(NAMESPACE.to_owned());
     Api::all(client.clone()).create(&new, &namespace).await?;
     let maps = Api::namespaced(client, NAMESPACE);
-    let listed = if matches!(flood, Flood::Lists) { LISTED } else { 0 };
+    let listed = if matches!(flood, Flood::Lists | Flood::UnreadLists) { LISTED } else { 0 };
     let add = async |number| maps.create(&new, &config_map(&format!("listed-{number}"))).await.map(drop);
     stream::iter(0..listed).map(Ok).try_for_each_concurrent(PREPARED_AT_ONCE, add).await
 }
@@ -190,6 +194,19 @@ async fn list(client: kube::Client, end: Instant) -> anyhow::Result<Answers> {
         }
     }
     Ok(answers)
+}
+
+async fn list_without_reading(client: kube::Client, end: Instant) -> anyhow::Result<Answers> {
+    let (mut answers, mut unread) = (Answers::default(), Vec::new());
+    loop {
+        let request = http::Request::get(ConfigMap::url_path(&(), Some(NAMESPACE))).body(Vec::new())?;
+        match tokio::time::timeout_at(end, client.request_stream(request)).await {
+            Err(_) => return Ok(answers),
+            // The server has ended a connection that also had such an answer.
+            Ok(Err(kube::Error::Service(_) | kube::Error::HyperError(_))) => {}
+            Ok(answer) => answers.count(answer.map(|answer| unread.push(answer)))?,
+        }
+    }
 }
 
 /// Reads the nodes again and again; all of them have to stay ready.

@@ -94,8 +94,9 @@ pub(crate) async fn come_back(state: &Arc<State>) -> Outcome<()> {
 /// Creates the standard objects of all namespaces.
 pub(crate) async fn add_default_objects_everywhere(state: &Arc<State>) -> Outcome<()> {
     let Some(kind) = namespaces::kind() else { return Ok(()) };
-    let listed = list::collect(state, kind, None, &ListOptions::default()).await?;
-    for namespace in listed.items.iter().filter(|namespace| !meta::deleting(namespace)) {
+    let mut all = Vec::new();
+    list::visit(state, kind, None, &ListOptions::default(), &mut |found| found.object().map(|object| all.push(object))).await?;
+    for namespace in all.iter().filter(|namespace| !meta::deleting(namespace)) {
         add_default_objects(state, meta::name(namespace)).await?;
     }
     Ok(())

@@ -29,7 +29,7 @@ pub const DECODED_OBJECT_BYTES: usize = 256 << 10;
 pub const DECODED_REPLACED: usize = 512;
 
 /// A development build compares what it remembers with what is stored at every so many revisions.
-const CHECKED_REVISIONS: Revision = 8;
+pub(crate) const CHECKED_REVISIONS: Revision = 8;
 
 /// One version of an object.
 #[derive(Debug)]

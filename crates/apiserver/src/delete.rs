@@ -18,11 +18,12 @@ use crate::{
     failure::{Failure, Outcome},
     keys, list,
     list_options::{self, Purpose},
+    list_writer::ListWriter,
     namespaces,
     negotiation::{self, Shape},
     path::ResourcePath,
     render,
-    respond::Answer,
+    respond::{self, Answer},
     state::{Exchange, State},
     update::MAX_WRITE_RETRIES,
 };
@@ -60,17 +61,19 @@ pub(crate) async fn delete_collection(exchange: &Exchange, path: &ResourcePath, 
     if kind.namespaced() && path.namespace.is_none() {
         return Err(Status::method_not_allowed("deletecollection", kind).into());
     }
-    let representation = negotiation::representation(&exchange.headers, Shape::List)?;
+    let mut writer = ListWriter::new(exchange, kind)?;
     let bytes = exchange.read(content).await?;
     let options = delete_options::read(&exchange.headers, &exchange.query, &bytes)?;
     let list_options = list_options::read(&exchange.query, kind, Purpose::List)?;
-    let listed = list::collect(&exchange.state, kind, path.namespace.as_deref(), &list_options).await?;
+    let (namespace, mut names) = (path.namespace.as_deref(), Vec::new());
+    let listed = list::visit(&exchange.state, kind, namespace, &list_options, &mut |found| {
+        names.push(keys::name(&found.entry.key).to_owned());
+        writer.add(found)
+    })
+    .await?;
     let mut warnings = Vec::new();
-    for objects in listed.items.chunks(DELETIONS_AT_ONCE) {
-        let removals = objects.iter().map(|object| {
-            let namespace = Some(meta::namespace(object)).filter(|namespace| !namespace.is_empty());
-            remove(&exchange.state, kind, namespace, meta::name(object), &options)
-        });
+    for names in names.chunks(DELETIONS_AT_ONCE) {
+        let removals = names.iter().map(|name| remove(&exchange.state, kind, namespace, name, &options));
         for removal in join_all(removals).await {
             match removal {
                 Ok(done) => warnings.extend(done.warnings.into_iter().filter(|warning| !warnings.contains(warning)).collect::<Vec<_>>()),
@@ -79,7 +82,9 @@ pub(crate) async fn delete_collection(exchange: &Exchange, path: &ResourcePath, 
             }
         }
     }
-    list::answer(exchange, kind, listed, representation, warnings)
+    let mut response = writer.finish(&listed)?;
+    respond::warn(response.headers_mut(), &warnings);
+    Ok(response)
 }
 
 /// Removes or marks one object, trying again when it changes in between.

@@ -5,13 +5,18 @@
 //! program's its connections. 429 with `Retry-After` where more wait than the limits name. Never: a seat for what lasts (logs, streams, a
 //! watch after its first list); a wait of the components in this process, or of a health check. Nodes have seats of their own: a flood of
 //! work must not make them look lost. So have reads, which never wait for the disk or for a quota's turn, and large lists, each of which
-//! keeps a processor busy and takes several times its collection's bytes.
+//! keeps a processor busy. Who leaves too many answers unread gets no seat (`unsent`).
 
-use std::{net::SocketAddr, time::Duration};
+use std::{convert::Infallible, net::SocketAddr, time::Duration};
 
 use axum::body::Body;
 use bytes::Bytes;
-use http::{HeaderMap, header::USER_AGENT};
+use futures::{FutureExt, StreamExt, future::ready, stream};
+use http::{
+    HeaderMap, Response,
+    header::{CONTENT_LENGTH, USER_AGENT},
+};
+use http_body::Body as _;
 use piecework_api::status::Status;
 use piecework_fairness::{Seat, Seats, name};
 
@@ -20,9 +25,11 @@ use crate::{
     aside::MAX_REQUESTS_ASIDE,
     authentication::Identity,
     body,
+    chunks::{CHUNK_BYTES, Chunks, in_turn},
     failure::{Failure, Outcome},
     path::Target,
     state::Exchange,
+    unsent::{self, Unsent},
     verb::Verb,
     waiting_bodies::{WaitingBodies, sender},
 };
@@ -51,6 +58,15 @@ pub(crate) struct Fairness {
     nodes: Seats,
     arrived: WaitingBodies,
     arrived_from_nodes: WaitingBodies,
+    /// Apart from the others: one of these can fill its room alone.
+    pub(crate) unsent_lists: Unsent,
+    pub(crate) unsent_objects: Unsent,
+}
+
+/// A request's seat, and the room that its answer will be in.
+pub(crate) struct Place {
+    _seat: Seat,
+    unsent: Unsent,
 }
 
 impl Default for Fairness {
@@ -64,6 +80,8 @@ impl Default for Fairness {
             nodes: Seats::new(SEATS),
             arrived: WaitingBodies::default(),
             arrived_from_nodes: WaitingBodies::default(),
+            unsent_lists: Unsent::default(),
+            unsent_objects: Unsent::default(),
         }
     }
 }
@@ -89,7 +107,7 @@ fn full() -> Failure {
 
 impl Fairness {
     /// `from`: None for components of this process, which need none.
-    async fn seat(&self, from: Option<SocketAddr>, caller: &Identity, headers: &HeaderMap, work: Work) -> Outcome<Option<Seat>> {
+    async fn seat(&self, from: Option<SocketAddr>, caller: &Identity, headers: &HeaderMap, work: Work) -> Outcome<Option<Place>> {
         let Some(from) = from else { return Ok(None) };
         let seats = match work {
             _ if nodes::name_of(caller).is_some() => &self.nodes,
@@ -97,21 +115,40 @@ impl Fairness {
             Work::LargeList => &self.large_lists,
             Work::Write => &self.writes,
         };
-        let flow = flow(caller, from, headers);
+        let unsent = if matches!(work, Work::LargeList) { &self.unsent_lists } else { &self.unsent_objects };
+        let flow @ [user, ..] = flow(caller, from, headers);
         // Whoever asks for little is not sent away because others ask for much. And a connection that waits costs no time, while one that
         // is refused may ask again at once (docs/performance.md).
         if seats.are_crowded_by(&flow, WAITING_REQUESTS) {
             return Err(full());
         }
-        tokio::time::timeout(SEAT_PATIENCE, seats.take(&flow)).await.map(Some).map_err(|_| full())
+        let place = async {
+            loop {
+                // The seat first: those who sat before may have filled the room.
+                let seat = seats.take(&flow).await;
+                if unsent.admits(user) {
+                    return Place { _seat: seat, unsent: unsent.clone() };
+                }
+                drop(seat);
+                unsent.admitted(user).await;
+            }
+        };
+        tokio::time::timeout(SEAT_PATIENCE, place).await.map(Some).map_err(|_| full())
     }
 }
 
 impl Exchange {
     /// To be called before a request is worked on. Those with a body, and lists, get their seats later.
     pub(crate) async fn sit(&self, target: &Target, verb: Verb) -> Outcome<()> {
+        if let (Some(connection), Some(from)) = (&self.connection, self.peer) {
+            connection.is_used_by(|| {
+                let [user, program, _] = flow(&self.caller, from, &self.headers);
+                [user, program]
+            });
+        }
         let works = match target {
             Target::Resource(path) => !path.subresource.as_deref().is_some_and(|part| FROM_NODES.contains(&part)),
+            Target::OpenApiV2 | Target::OpenApiV3(_) => true,
             _ => false,
         };
         if works && verb == Verb::Get { self.wait_for_seat(Work::Read).await } else { Ok(()) }
@@ -134,6 +171,29 @@ impl Exchange {
         Ok(bytes)
     }
 
+    /// To be called with what the client is going to be sent, while the request has its seat.
+    pub(crate) fn unsent(&self, chunks: Chunks) -> Chunks {
+        match (self.seat.get().filter(|_| chunks.bytes() > CHUNK_BYTES), &self.connection) {
+            (Some(place), Some(connection)) => {
+                place.unsent.hold(sender(&self.caller), chunks.flat_map(unsent::split).collect(), connection.clone())
+            }
+            _ => chunks,
+        }
+    }
+
+    /// The same for a finished answer; a stream stays as it is.
+    pub(crate) async fn unsent_response(&self, response: Response<Body>) -> Response<Body> {
+        if self.seat.get().is_none() || response.body().size_hint().exact().is_none_or(|bytes| bytes <= CHUNK_BYTES as u64) {
+            return response;
+        }
+        let (mut parts, body) = response.into_parts();
+        // A body of known length is in memory already.
+        let chunks: Vec<Bytes> = body.into_data_stream().filter_map(|chunk| ready(chunk.ok())).collect().await;
+        let chunks = self.unsent(chunks.into_iter().collect());
+        parts.headers.insert(CONTENT_LENGTH, chunks.bytes().into());
+        Response::from_parts(parts, Body::from_stream(stream::iter(chunks).then(|chunk| in_turn(chunk).map(Ok::<_, Infallible>))))
+    }
+
     /// It is kept until the request is answered.
     async fn wait_for_seat(&self, work: Work) -> Outcome<()> {
         if let Some(seat) = self.state.fairness.seat(self.peer, &self.caller, &self.headers, work).await? {
@@ -149,7 +209,7 @@ impl Exchange {
 mod tests {
     use std::sync::{Arc, Mutex, OnceLock};
 
-    use futures::{FutureExt, future::join_all};
+    use futures::future::join_all;
     use piecework_json::json;
 
     use super::*;
@@ -257,6 +317,7 @@ mod tests {
                 stop: None,
                 upgrade: None,
                 peer: Some(client(1)),
+                connection: None,
                 seat: OnceLock::new(),
             };
             assert_eq!(exchange.read(Body::from("{}")).await.is_ok(), fine, "{}", exchange.caller.user);

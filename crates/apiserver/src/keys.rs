@@ -27,6 +27,11 @@ pub(crate) fn object(kind: &Kind, namespace: Option<&str>, name: &str) -> String
     }
 }
 
+/// Of the object that has this key.
+pub(crate) fn name(key: &str) -> &str {
+    key.rsplit('/').next().unwrap_or(key)
+}
+
 /// The bytes to store.
 pub(crate) fn encode(object: &Value) -> Outcome<Bytes> {
     let encoded = if events::is_events(object) {
@@ -39,15 +44,26 @@ pub(crate) fn encode(object: &Value) -> Outcome<Bytes> {
 
 /// What `encode` wrote, as clients get it: with its resourceVersion and the end of a line. None for other bytes.
 pub(crate) fn versioned(stored: &[u8], revision: Revision) -> Option<Bytes> {
+    let (before, after) = around_version(stored)?;
+    Some([before, VERSION_FIELD, revision.to_string().as_bytes(), b"\",", after, b"\n"].concat().into())
+}
+
+/// Adds the same without the end of a line; nothing of other bytes.
+pub(crate) fn write_versioned(out: &mut Vec<u8>, stored: &[u8], revision: Revision) -> Option<()> {
+    let (before, after) = around_version(stored)?;
+    [before, VERSION_FIELD, revision.to_string().as_bytes(), b"\",", after].iter().for_each(|part| out.extend_from_slice(part));
+    Some(())
+}
+
+const VERSION_FIELD: &[u8] = b"\"resourceVersion\":\"";
+
+fn around_version(stored: &[u8]) -> Option<(&[u8], &[u8])> {
     const METADATA: &[u8] = b"\"metadata\":{";
     // Only `kind` and `apiVersion` come before it, which hold no quotes.
     let head = stored.get(..HEAD_BYTES.min(stored.len()))?;
     let at = memchr::memmem::find(head, METADATA)? + METADATA.len();
     let (before, after) = stored.split_at(at);
-    if !before.starts_with(b"{\"kind\":") || !after.starts_with(b"\"") {
-        return None;
-    }
-    Some([before, b"\"resourceVersion\":\"", revision.to_string().as_bytes(), b"\",", after, b"\n"].concat().into())
+    (before.starts_with(b"{\"kind\":") && after.starts_with(b"\"")).then_some((before, after))
 }
 
 /// Room for the longest `kind` and `apiVersion` that are served.

@@ -1,23 +1,23 @@
 //! GET of a collection (spec/api.md 6.3).
 //!
-//! In: checked options. Out: objects of one revision, a token for the next page. Never: pages of different revisions under one token.
+//! In: checked options. Out: objects of one revision, one after the other; a token for the next page. Never: pages of different revisions
+//! under one token.
 
 use axum::body::Body;
 use http::Response;
 use piecework_api::{kinds::Kind, status::Status};
-use piecework_json::{Value, json};
-use piecework_store::{Entry, Error as StoreError, Page, Revision};
+use piecework_json::json;
+use piecework_store::{Error as StoreError, Page, Revision};
 
 use crate::{
     aside,
     continue_token::ContinueToken,
     failure::{Failure, Outcome},
+    found::Found,
     keys,
     list_options::{self, ListOptions, Purpose, VersionMatch},
-    negotiation::{self, Representation, Shape},
+    list_writer::ListWriter,
     path::ResourcePath,
-    render,
-    respond::Answer,
     revisions,
     state::{Exchange, State},
 };
@@ -25,41 +25,27 @@ use crate::{
 /// How many entries a limited list with selectors looks at in its first read of the store; each further one takes four times as many.
 pub const SELECTOR_CHUNK: usize = 500;
 
-/// Part of a collection at one revision.
+/// Where a part of a collection ends.
 #[derive(Debug)]
 pub(crate) struct Listed {
-    pub(crate) items: Vec<Value>,
     pub(crate) revision: Revision,
     pub(crate) token: Option<ContinueToken>,
     /// Objects after this page; only known without selectors.
     pub(crate) remaining: Option<usize>,
-    /// Stored bytes of all that was looked at: how much work it is.
-    pub(crate) bytes: usize,
 }
+
+/// Gets the objects of a list, in the order of their keys.
+pub(crate) type Each<'a> = &'a mut (dyn FnMut(Found<'_>) -> Outcome<()> + Send);
 
 pub(crate) async fn list(exchange: &Exchange, path: &ResourcePath) -> Outcome<Response<Body>> {
-    let representation = negotiation::representation(&exchange.headers, Shape::List)?;
+    let mut writer = ListWriter::new(exchange, path.kind)?;
     let options = list_options::read(&exchange.query, path.kind, Purpose::List)?;
-    let listed = collect_in_turn(exchange, path, &options).await?;
-    answer(exchange, path.kind, listed, representation, Vec::new())
-}
-
-/// The answer that shows all of it.
-pub(crate) fn answer(
-    exchange: &Exchange,
-    kind: &Kind,
-    listed: Listed,
-    representation: Representation,
-    warnings: Vec<String>,
-) -> Outcome<Response<Body>> {
-    aside::compute(listed.bytes, || {
-        let body = render::list(&exchange.state, kind, listed, representation, &exchange.query)?;
-        Ok(Answer::ok(body).warned(warnings).into_response(&exchange.headers))
-    })
+    let listed = visit_in_turn(exchange, path, &options, &mut |found| writer.add(found)).await?;
+    writer.finish(&listed)
 }
 
 /// For a request that has no seat yet.
-pub(crate) async fn collect_in_turn(exchange: &Exchange, path: &ResourcePath, options: &ListOptions) -> Outcome<Listed> {
+pub(crate) async fn visit_in_turn(exchange: &Exchange, path: &ResourcePath, options: &ListOptions, each: Each<'_>) -> Outcome<Listed> {
     let (state, kind, namespace) = (&exchange.state, path.kind, path.namespace.as_deref());
     // A revision of the future is waited for without a seat.
     let at = snapshot(state, options).await?;
@@ -68,11 +54,11 @@ pub(crate) async fn collect_in_turn(exchange: &Exchange, path: &ResourcePath, op
         None => state.store.held(&keys::collection(kind, namespace)).in_directory,
     };
     exchange.sit_to_list(looked_at).await?;
-    collect_at(state, kind, namespace, options, at).await
+    visit_at(state, kind, namespace, options, at, each).await
 }
 
-pub(crate) async fn collect(state: &State, kind: &Kind, namespace: Option<&str>, options: &ListOptions) -> Outcome<Listed> {
-    collect_at(state, kind, namespace, options, snapshot(state, options).await?).await
+pub(crate) async fn visit(state: &State, kind: &Kind, namespace: Option<&str>, options: &ListOptions, each: Each<'_>) -> Outcome<Listed> {
+    visit_at(state, kind, namespace, options, snapshot(state, options).await?, each).await
 }
 
 /// Of the one object that can match, if it can be looked up.
@@ -80,19 +66,20 @@ fn only_name<'a>(kind: &Kind, namespace: Option<&str>, options: &'a ListOptions,
     options.fields.name().filter(|_| at.is_none() && (namespace.is_some() || !kind.namespaced()))
 }
 
-async fn collect_at(
+async fn visit_at(
     state: &State,
     kind: &Kind,
     namespace: Option<&str>,
     options: &ListOptions,
     mut at: Option<Revision>,
+    each: Each<'_>,
 ) -> Outcome<Listed> {
     if let Some(name) = only_name(kind, namespace, options, at) {
-        return by_name(state, kind, namespace, name, options).await;
+        return by_name(state, kind, namespace, name, options, each).await;
     }
     let prefix = keys::collection(kind, namespace);
     let mut start = options.token.as_ref().map(|token| format!("{prefix}{}", token.start));
-    let (mut items, mut bytes) = (Vec::new(), 0);
+    let mut taken = 0;
     let mut chunk = match (options.limit, options.selects_all()) {
         (0, _) => 0,
         (limit, true) => limit,
@@ -101,21 +88,20 @@ async fn collect_at(
     loop {
         let page = state.store.list(&prefix, start.as_deref(), chunk, at).await.map_err(|error| expired(error, options))?;
         at = Some(page.revision);
-        let size: usize = page.entries.iter().map(|entry| entry.value.len()).sum();
-        bytes += size;
-        let full_at = aside::compute(size, || take(state, kind, &page, options, &mut items))?;
+        let size = page.entries.iter().map(|entry| entry.value.len()).sum();
+        let full_at = aside::compute(size, || take(state, kind, &page, options, &mut taken, each))?;
         let next = match full_at {
             Some(index) => page.entries.get(index).map(|entry| entry.key.clone()).or_else(|| page.next.clone()),
             None => page.next.clone(),
         };
         let Some(next) = next else {
-            return Ok(Listed { items, revision: page.revision, token: None, remaining: None, bytes });
+            return Ok(Listed { revision: page.revision, token: None, remaining: None });
         };
         if full_at.is_some() {
             let relative = next.strip_prefix(prefix.as_str()).unwrap_or(&next);
             let token = Some(ContinueToken::new(page.revision, relative));
             let remaining = options.selects_all().then_some(page.remaining);
-            return Ok(Listed { items, revision: page.revision, token, remaining, bytes });
+            return Ok(Listed { revision: page.revision, token, remaining });
         }
         start = Some(next.to_string());
         // Each read counts all that follow it.
@@ -138,31 +124,32 @@ async fn snapshot(state: &State, options: &ListOptions) -> Outcome<Option<Revisi
     Ok(exact.then_some(wanted))
 }
 
-async fn by_name(state: &State, kind: &Kind, namespace: Option<&str>, name: &str, options: &ListOptions) -> Outcome<Listed> {
+async fn by_name(
+    state: &State,
+    kind: &Kind,
+    namespace: Option<&str>,
+    name: &str,
+    options: &ListOptions,
+    each: Each<'_>,
+) -> Outcome<Listed> {
     // The value comes from a query: only something that can be one key segment is looked up.
     let possible = !name.is_empty() && !name.contains('/');
-    let (entry, revision): (Option<Entry>, Revision) =
+    let (entry, revision) =
         if possible { state.store.get(&keys::object(kind, namespace, name)).await? } else { (None, state.store.revision().await?) };
-    let mut items = Vec::new();
-    let bytes = entry.as_ref().map_or(0, |entry| entry.value.len());
     if let Some(entry) = entry {
-        let object = state.decoded.peek(kind, &entry)?;
-        if options.matches(kind, &object) {
-            items.push(object);
-        }
+        aside::compute(entry.value.len(), || Found::selected(state, kind, &entry, options)?.map_or(Ok(()), each))?;
     }
-    Ok(Listed { items, revision, token: None, remaining: None, bytes })
+    Ok(Listed { revision, token: None, remaining: None })
 }
 
-/// Adds the matching objects of a page. Out: where the limit was reached, as the index of the first entry not looked at.
-fn take(state: &State, kind: &Kind, page: &Page, options: &ListOptions, items: &mut Vec<Value>) -> Outcome<Option<usize>> {
-    let everything = options.selects_all();
-    for (index, entry) in page.entries.iter().enumerate().filter(|(_, entry)| options.prefilter.may_match(&entry.value)) {
-        let object = state.decoded.peek(kind, entry)?;
-        if everything || options.matches(kind, &object) {
-            items.push(object);
-        }
-        if options.limit > 0 && items.len() >= options.limit {
+/// Hands over the matching objects of a page, and counts them. Out: where the limit was reached, as the index of the first entry not
+/// looked at.
+fn take(state: &State, kind: &Kind, page: &Page, options: &ListOptions, taken: &mut usize, each: Each<'_>) -> Outcome<Option<usize>> {
+    for (index, entry) in page.entries.iter().enumerate() {
+        let Some(found) = Found::selected(state, kind, entry, options)? else { continue };
+        each(found)?;
+        *taken += 1;
+        if *taken == options.limit {
             return Ok(Some(index + 1));
         }
     }

@@ -1,9 +1,10 @@
-//! Objects and lists in the representation that was negotiated (spec/api.md 5).
+//! Objects in the representation that was negotiated (spec/api.md 5).
 //!
 //! In: objects. Out: the object, a Table, or metadata only. Never: a Status turned into a Table.
 
 use std::sync::Arc;
 
+use jiff::Timestamp;
 use piecework_api::{
     kinds::Kind,
     meta,
@@ -12,7 +13,7 @@ use piecework_api::{
 };
 use piecework_json::{Map, Value, json};
 
-use crate::{decoded::Decoded, failure::Outcome, list::Listed, negotiation::Representation, query::Query, respond::Content, state::State};
+use crate::{decoded::Decoded, failure::Outcome, negotiation::Representation, query::Query, respond::Content, state::State};
 
 /// Which object a Table row carries.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -22,8 +23,9 @@ pub(crate) enum Include {
     None,
 }
 
-pub(crate) fn include(query: &Query) -> Outcome<Include> {
-    match query.text("includeObject") {
+/// Only a Table looks at the query.
+pub(crate) fn include(representation: Representation, query: &Query) -> Outcome<Include> {
+    match query.text("includeObject").filter(|_| matches!(representation, Representation::Table { .. })) {
         None | Some("Metadata") => Ok(Include::Metadata),
         Some("Object") => Ok(Include::Object),
         Some("None") => Ok(Include::None),
@@ -39,10 +41,10 @@ pub(crate) fn one(state: &State, kind: &Kind, object: Value, representation: Rep
         Representation::Object => Ok(object),
         Representation::Metadata { version } => Ok(metadata_only(&object, version)),
         Representation::Table { version } => {
-            let include = include(query)?;
+            let include = include(representation, query)?;
             let mut metadata = Map::new();
             metadata.insert("resourceVersion", meta::resource_version(&object).into());
-            Ok(table_of(state, kind, &[object], metadata, version, include, true))
+            Ok(table_of(state, kind, &object, metadata, version, include, true))
         }
     }
 }
@@ -55,32 +57,6 @@ pub(crate) fn stored(state: &State, kind: &Kind, stored: &Arc<Decoded>, represen
     })
 }
 
-pub(crate) fn list(state: &State, kind: &Kind, listed: Listed, representation: Representation, query: &Query) -> Outcome<Value> {
-    let mut metadata = Map::new();
-    metadata.insert("resourceVersion", listed.revision.to_string().into());
-    if let Some(token) = &listed.token {
-        metadata.insert("continue", token.encode().into());
-        if let Some(remaining) = listed.remaining.filter(|remaining| *remaining > 0) {
-            metadata.insert("remainingItemCount", remaining.into());
-        }
-    }
-    match representation {
-        Representation::Object => {
-            let head = json!({"kind": format!("{}List", kind.kind), "apiVersion": kind.api_version(), "metadata": metadata});
-            Ok(with_all(head, "items", listed.items))
-        }
-        Representation::Metadata { version } => {
-            let items = listed.items.iter().map(|object| metadata_only(object, version)).collect();
-            let head = json!({"kind": "PartialObjectMetadataList", "apiVersion": format!("meta.k8s.io/{version}"), "metadata": metadata});
-            Ok(with_all(head, "items", items))
-        }
-        Representation::Table { version } => {
-            let include = include(query)?;
-            Ok(table_of(state, kind, &listed.items, metadata, version, include, true))
-        }
-    }
-}
-
 /// Without the copy that `json!` makes of each value inside it.
 fn with_all(mut head: Value, field: &str, all: Vec<Value>) -> Value {
     head[field] = Value::Array(all);
@@ -91,36 +67,27 @@ pub(crate) fn metadata_only(object: &Value, version: &str) -> Value {
     json!({"kind": "PartialObjectMetadata", "apiVersion": format!("meta.k8s.io/{version}"), "metadata": object["metadata"]})
 }
 
-/// A Table; `columns` is false for all but the first event of a watch.
-pub(crate) fn table_of(
-    state: &State,
-    kind: &Kind,
-    objects: &[Value],
-    metadata: Map,
-    version: &str,
-    include: Include,
-    columns: bool,
-) -> Value {
-    let now = state.now();
-    let rows: Vec<Value> = objects
-        .iter()
-        .map(|object| {
-            let (cells, conditions) = table::row(kind, object, now);
-            let mut row = with_all(json!({}), "cells", cells);
-            if let Some(conditions) = conditions {
-                row["conditions"] = conditions;
-            }
-            match include {
-                Include::Metadata => row["object"] = metadata_only(object, version),
-                Include::Object => row["object"] = object.clone(),
-                Include::None => {}
-            }
-            row
-        })
-        .collect();
+/// A Table of one row; `columns` is false for all but the first event of a watch.
+pub(crate) fn table_of(state: &State, kind: &Kind, object: &Value, metadata: Map, version: &str, include: Include, columns: bool) -> Value {
+    with_all(table_head(kind, metadata, version, columns), "rows", vec![row(kind, object, version, include, state.now())])
+}
+
+/// A Table without its rows.
+pub(crate) fn table_head(kind: &Kind, metadata: Map, version: &str, columns: bool) -> Value {
     let definitions = if columns { table::columns(kind) } else { Value::Null };
-    let head = json!({
-        "kind": "Table", "apiVersion": format!("meta.k8s.io/{version}"), "metadata": metadata, "columnDefinitions": definitions,
-    });
-    with_all(head, "rows", rows)
+    json!({"kind": "Table", "apiVersion": format!("meta.k8s.io/{version}"), "metadata": metadata, "columnDefinitions": definitions})
+}
+
+pub(crate) fn row(kind: &Kind, object: &Value, version: &str, include: Include, now: Timestamp) -> Value {
+    let (cells, conditions) = table::row(kind, object, now);
+    let mut row = with_all(json!({}), "cells", cells);
+    if let Some(conditions) = conditions {
+        row["conditions"] = conditions;
+    }
+    match include {
+        Include::Metadata => row["object"] = metadata_only(object, version),
+        Include::Object => row["object"] = object.clone(),
+        Include::None => {}
+    }
+    row
 }

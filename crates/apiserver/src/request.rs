@@ -125,6 +125,7 @@ pub(crate) async fn handle(state: Arc<State>, request: Request<Body>) -> Respons
         stop: parts.extensions.remove(),
         upgrade: parts.extensions.remove(),
         peer: parts.extensions.remove::<Peer>().map(|peer| peer.0),
+        connection: parts.extensions.remove(),
         seat: OnceLock::new(),
     };
     let mut audited = Audited { exchange, asked, id, received };
@@ -153,7 +154,7 @@ pub(crate) async fn handle(state: Arc<State>, request: Request<Body>) -> Respons
         respond::head_only(&mut response);
     }
     state.metrics.observe(&asked.target, asked.verb, response.status().as_u16(), began.elapsed());
-    response
+    exchange.unsent_response(response).await
 }
 
 /// What comes of the request in the time that it may take.

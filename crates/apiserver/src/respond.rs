@@ -103,7 +103,11 @@ pub(crate) fn text(code: StatusCode, body: &str) -> Response<Body> {
 }
 
 pub(crate) fn with_type(code: StatusCode, content_type: &'static str, body: Bytes) -> Response<Body> {
-    let mut response = Response::new(Body::from(body));
+    with_body(code, content_type, body.into())
+}
+
+pub(crate) fn with_body(code: StatusCode, content_type: &'static str, body: Body) -> Response<Body> {
+    let mut response = Response::new(body);
     *response.status_mut() = code;
     response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(content_type));
     response

@@ -6,6 +6,7 @@
 use std::{io, sync::Arc, time::Duration};
 
 use axum::body::Body;
+use futures::FutureExt;
 use http::Request;
 use hyper::{body::Incoming, service::service_fn};
 use hyper_util::{
@@ -22,6 +23,7 @@ use tokio_rustls::TlsAcceptor;
 
 use crate::{
     authentication::{self, Caller},
+    connections::{Connection, Connections},
     keepalive,
     refusal_pacing::Refusals,
     request,
@@ -37,11 +39,13 @@ pub const HEADER_READ_TIMEOUT: Duration = Duration::from_secs(100);
 pub const MAX_HEADER_BYTES: usize = 64 * 1024;
 /// Most requests at once on one HTTP/2 connection.
 pub const MAX_CONCURRENT_STREAMS: u32 = 250;
-/// Most connections at once; more wait in the kernel's queue.
+/// Most connections that may stay. For each further one, one of whoever has most is asked to leave.
 pub const MAX_CONNECTIONS: usize = 10_000;
+/// Connections that are finishing their requests after they were asked to leave; beyond them new ones wait in the kernel's queue.
+pub const LEAVING_CONNECTIONS: usize = 1000;
 /// Pause after a failed accept (out of file descriptors).
 pub const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(50);
-/// How long running requests may take to end after shutdown began.
+/// How long running requests may take to end after shutdown began, or after their connection was asked to leave.
 pub const SHUTDOWN_GRACE: Duration = Duration::from_secs(10);
 
 pub(crate) async fn serve(
@@ -49,22 +53,24 @@ pub(crate) async fn serve(
     listener: TcpListener,
     mut tls: rustls::ServerConfig,
     mut shutdown: watch::Receiver<bool>,
+    most_connections: usize,
 ) -> io::Result<()> {
     // Upgrade requests arrive as HTTP/1.1, so h2 is never offered alone.
     tls.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
     let acceptor = TlsAcceptor::from(Arc::new(tls));
     let (stop, stopping) = watch::channel(false);
-    let mut connections = JoinSet::new();
+    let (mut tasks, mut connections) = (JoinSet::new(), Connections::default());
     loop {
-        while connections.try_join_next().is_some() {}
-        let full = connections.len() >= MAX_CONNECTIONS;
         tokio::select! {
             biased;
             () = turned_true(&mut shutdown) => break,
-            _ = connections.join_next(), if full => {}
-            accepted = listener.accept(), if !full => match accepted {
+            // One that has panicked stays in the table until it is displaced.
+            Some(ended) = tasks.join_next() => ended.into_iter().for_each(|number| connections.remove(number)),
+            accepted = listener.accept(), if tasks.len() < most_connections + LEAVING_CONNECTIONS => match accepted {
                 Ok((stream, peer)) => {
-                    connections.spawn(connection(state.clone(), acceptor.clone(), stream, Peer(peer), stopping.clone()));
+                    let (number, own) = connections.add(peer.ip(), most_connections);
+                    let served = connection(state.clone(), acceptor.clone(), (stream, Peer(peer), own), stopping.clone());
+                    tasks.spawn(served.map(move |()| number));
                 }
                 Err(error) => {
                     tracing::warn!(%error, "accepting a connection");
@@ -75,20 +81,26 @@ pub(crate) async fn serve(
     }
     drop(listener);
     let _ = stop.send(true);
-    let ended = async { while connections.join_next().await.is_some() {} };
+    let ended = async { while tasks.join_next().await.is_some() {} };
     if tokio::time::timeout(SHUTDOWN_GRACE, ended).await.is_err() {
         tracing::warn!("connections were still open after {} s", SHUTDOWN_GRACE.as_secs());
     }
     Ok(())
 }
 
-async fn connection(state: Arc<State>, acceptor: TlsAcceptor, stream: TcpStream, peer: Peer, mut stopping: watch::Receiver<bool>) {
+async fn connection(
+    state: Arc<State>,
+    acceptor: TlsAcceptor,
+    (stream, peer, own): (TcpStream, Peer, Connection),
+    mut stopping: watch::Receiver<bool>,
+) {
     // Events of a watch are small and must not wait for each other.
     let _ = stream.set_nodelay(true);
     let _ = keepalive::of_client(&stream);
     let handshake = tokio::select! {
         biased;
         () = turned_true(&mut stopping) => return,
+        () = own.displaced() => return,
         handshake = tokio::time::timeout(HANDSHAKE_TIMEOUT, acceptor.accept(stream)) => handshake,
     };
     let stream = match handshake {
@@ -105,7 +117,9 @@ async fn connection(state: Arc<State>, acceptor: TlsAcceptor, stream: TcpStream,
         .map(|identity| Caller(Arc::new(identity.known())));
     let stop = Stop(stopping.clone());
     let refusals = Arc::new(Refusals::default());
-    let service = service_fn(move |request: Request<Incoming>| {
+    let of_requests = own.clone();
+    let service = service_fn(move |mut request: Request<Incoming>| {
+        request.extensions_mut().insert(of_requests.clone());
         let (state, caller, mut stop, refusals) = (state.clone(), caller.clone(), stop.clone(), refusals.clone());
         async move {
             let came = Instant::now();
@@ -133,21 +147,22 @@ async fn connection(state: Arc<State>, acceptor: TlsAcceptor, stream: TcpStream,
         .keep_alive_interval(HTTP2_PING_INTERVAL);
     let served = builder.serve_connection_with_upgrades(TokioIo::new(stream), service);
     tokio::pin!(served);
-    let mut asked = false;
-    loop {
-        tokio::select! {
-            biased;
-            result = served.as_mut() => {
-                if let Err(error) = result {
-                    tracing::debug!(error = %error, "connection");
-                }
-                return;
-            }
-            () = turned_true(&mut stopping), if !asked => {
-                asked = true;
-                served.as_mut().graceful_shutdown();
-            }
+    let ended = tokio::select! {
+        biased;
+        result = served.as_mut() => Some(result),
+        () = own.hung_up() => return,
+        () = own.displaced() => None,
+        () = turned_true(&mut stopping) => None,
+    };
+    let ended = match ended {
+        Some(result) => Ok(result),
+        None => {
+            served.as_mut().graceful_shutdown();
+            tokio::time::timeout(SHUTDOWN_GRACE, served).await
         }
+    };
+    if let Ok(Err(error)) = ended {
+        tracing::debug!(%error, "connection");
     }
 }
 

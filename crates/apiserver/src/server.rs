@@ -65,8 +65,10 @@ impl ApiServer {
     }
 
     async fn build(options: Options, clock: Clock, identifiers: Identifiers) -> Result<Self, StartError> {
+        let began_at = options.store.revision().await.map_err(|error| StartError::creating("the initial objects")(error.into()))?;
         let state = Arc::new(State {
             store: options.store,
+            began_at,
             clock,
             identifiers,
             decoded: DecodedObjects::default(),
@@ -157,7 +159,7 @@ impl ApiServer {
     /// # Errors
     /// When the listener cannot be used any more.
     pub async fn serve(&self, listener: TcpListener, tls: rustls::ServerConfig, shutdown: watch::Receiver<bool>) -> io::Result<()> {
-        serve::serve(self.state.clone(), listener, tls, shutdown).await
+        serve::serve(self.state.clone(), listener, tls, shutdown, serve::MAX_CONNECTIONS).await
     }
 
     /// Deletes Events older than their time to live as of `now`. Out: how many. For tests; the server does this by itself.

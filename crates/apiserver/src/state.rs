@@ -13,8 +13,7 @@ use http::HeaderMap;
 use hyper::upgrade::OnUpgrade;
 use jiff::Timestamp;
 use piecework_api::strategy;
-use piecework_fairness::Seat;
-use piecework_store::Store;
+use piecework_store::{Revision, Store};
 use tokio::sync::watch;
 
 use crate::{
@@ -23,9 +22,10 @@ use crate::{
     audit::AuditLog,
     authentication::Identity,
     clock::Clock,
+    connections::Connection,
     decoded::DecodedObjects,
     discovery::Documents,
-    fairness::Fairness,
+    fairness::{Fairness, Place},
     identifiers::Identifiers,
     metrics::Metrics,
     node_agents::NodeAgents,
@@ -41,6 +41,8 @@ pub(crate) type MetricsText = Arc<dyn Fn() -> String + Send + Sync>;
 /// One server.
 pub(crate) struct State {
     pub(crate) store: Arc<dyn Store>,
+    /// The store's revision when this server began.
+    pub(crate) began_at: Revision,
     pub(crate) clock: Clock,
     pub(crate) identifiers: Identifiers,
     pub(crate) access: Access,
@@ -105,8 +107,9 @@ pub(crate) struct Exchange {
     pub(crate) upgrade: Option<OnUpgrade>,
     /// Where it comes from; None: from this process.
     pub(crate) peer: Option<SocketAddr>,
+    pub(crate) connection: Option<Connection>,
     /// While it is worked on.
-    pub(crate) seat: OnceLock<Seat>,
+    pub(crate) seat: OnceLock<Place>,
 }
 
 impl Exchange {

@@ -17,14 +17,14 @@ use piecework_streaming::{negotiation::messages, send_lines};
 use tokio::time::{Interval, MissedTickBehavior, Sleep};
 
 use crate::{
-    aside,
+    chunks::{CHUNK_BYTES, ChunkWriter, in_turn},
+    connections::Connection,
     failure::{self, Outcome},
-    keys,
-    list::{self, Listed},
+    keys, list,
     list_options::{self, ListOptions, Purpose, VersionMatch},
-    negotiation::{self, Encoding, Representation, Shape},
+    negotiation::{self, Encoding, Shape},
     path::ResourcePath,
-    render::{self, Include},
+    render,
     state::{Exchange, Stop, stopped},
     streams,
     watch_events::EventWriter,
@@ -37,8 +37,6 @@ pub const DEFAULT_WATCH_SECONDS: (u64, u64) = (1800, 3600);
 pub const MAX_WATCH_SECONDS: u64 = 24 * 3600;
 /// How often a watch that asked for bookmarks gets one.
 pub const BOOKMARK_INTERVAL: Duration = Duration::from_secs(60);
-/// Bytes of events that are sent as one chunk; a larger one has a single event, or those of one transaction.
-pub const CHUNK_BYTES: usize = 64 * 1024;
 
 /// Where a watch starts.
 struct Start {
@@ -51,21 +49,18 @@ struct Start {
 pub(crate) async fn watch(exchange: &Exchange, path: &ResourcePath) -> Outcome<Response<Body>> {
     let kind = path.kind;
     let representation = negotiation::representation(&exchange.headers, Shape::Watch)?;
-    let include = match representation {
-        Representation::Table { .. } => render::include(&exchange.query)?,
-        _ => Include::Metadata,
-    };
+    let include = render::include(representation, &exchange.query)?;
     let mut options = list_options::read(&exchange.query, kind, Purpose::Watch)?;
     if let Some(name) = &path.name {
         options.fields.require_name(name);
     }
     let encoding = negotiation::encoding_of(&exchange.headers, representation.kind().unwrap_or(kind.kind));
     let mut writer = EventWriter::new(exchange.state.clone(), kind, (representation, encoding), include, options.clone());
-    let namespace = path.namespace.as_deref();
+    let prefix = keys::collection(kind, path.namespace.as_deref());
     let start = start(exchange, path, &options, &mut writer).await?;
     // A revision of the future is waited for in silence: watch from now, and send nothing up to that revision.
     let current = exchange.state.store.revision().await?;
-    let (changes, pending) = match exchange.state.store.watch(&keys::collection(kind, namespace), start.after.min(current)).await {
+    let (changes, pending) = match exchange.state.store.watch(&prefix, start.after.min(current)).await {
         Ok(changes) => (Some(changes), start.initial),
         Err(StoreError::Compacted { requested, oldest }) => (None, VecDeque::from([writer.error(&failure::too_old(requested, oldest))])),
         Err(error) => return Err(error.into()),
@@ -78,6 +73,8 @@ pub(crate) async fn watch(exchange: &Exchange, path: &ResourcePath) -> Outcome<R
     let events = Events {
         pending,
         changes,
+        prefix,
+        left_behind: None,
         writer,
         seen: start.after,
         deadline: Box::pin(tokio::time::sleep(Duration::from_secs(seconds.min(MAX_WATCH_SECONDS)))),
@@ -85,10 +82,12 @@ pub(crate) async fn watch(exchange: &Exchange, path: &ResourcePath) -> Outcome<R
         member: exchange.stop.is_some().then(|| exchange.state.watch_pacing.join()),
         stop: exchange.stop.clone(),
     };
-    let chunks = stream::unfold(events, |mut events| async move { events.next().await.map(|chunk| (chunk, events)) });
+    let chunks = stream::unfold(events, |mut events| async move { Some((in_turn(events.next().await?).await, events)) });
     match (messages(&exchange.headers), exchange.upgrade.clone()) {
         (Err(refusal), _) => return Ok(streams::refused(refusal)),
-        (Ok(Some(head)), Some(upgrade)) if encoding != Encoding::Protobuf => return Ok(as_messages(head, upgrade, chunks)),
+        (Ok(Some(head)), Some(upgrade)) if encoding != Encoding::Protobuf => {
+            return Ok(as_messages(head, upgrade, exchange.connection.clone().unwrap_or_default(), chunks));
+        }
         // Where a connection cannot be upgraded, plain HTTP is what is left.
         _ => {}
     }
@@ -102,10 +101,19 @@ pub(crate) async fn watch(exchange: &Exchange, path: &ResourcePath) -> Outcome<R
 }
 
 /// `101`, then a message for each event.
-fn as_messages(head: HeaderMap, upgrade: OnUpgrade, chunks: impl Stream<Item = Bytes> + Send + 'static) -> Response<Body> {
+fn as_messages(
+    head: HeaderMap,
+    upgrade: OnUpgrade,
+    connection: Connection,
+    chunks: impl Stream<Item = Bytes> + Send + 'static,
+) -> Response<Body> {
     tokio::spawn(async move {
         match upgrade.await {
-            Ok(connection) => send_lines(TokioIo::new(connection), chunks).await,
+            Ok(upgraded) => tokio::select! {
+                biased;
+                () = connection.hung_up() => {}
+                () = send_lines(TokioIo::new(upgraded), chunks) => {}
+            },
             Err(error) => tracing::debug!(%error, "upgrading a watch"),
         }
     });
@@ -127,27 +135,12 @@ async fn start(exchange: &Exchange, path: &ResourcePath, options: &ListOptions, 
         return Ok(Start { after, initial: VecDeque::new() });
     }
     let unpaged = ListOptions { limit: 0, version_match: Some(VersionMatch::NotOlderThan), ..options.clone() };
-    let listed = list::collect_in_turn(exchange, path, &unpaged).await?;
-    Ok(aside::compute(listed.bytes, || present(listed, options, writer)))
-}
-
-/// Begins with what is there.
-fn present(listed: Listed, options: &ListOptions, writer: &mut EventWriter) -> Start {
-    let mut initial = VecDeque::new();
-    let mut chunk = Vec::new();
-    for object in &listed.items {
-        chunk.extend_from_slice(&writer.added(object));
-        if chunk.len() >= CHUNK_BYTES {
-            initial.push_back(Bytes::from(std::mem::take(&mut chunk)));
-        }
-    }
+    let mut initial = ChunkWriter::default();
+    let listed = list::visit_in_turn(exchange, path, &unpaged, &mut |found| initial.write(|out| writer.added(found, out))).await?;
     if options.send_initial_events == Some(true) && options.bookmarks {
-        chunk.extend_from_slice(&writer.bookmark(listed.revision, true));
+        initial.write(|out| out.extend(writer.bookmark(listed.revision, true)));
     }
-    if !chunk.is_empty() {
-        initial.push_back(Bytes::from(chunk));
-    }
-    Start { after: listed.revision, initial }
+    Ok(Start { after: listed.revision, initial: exchange.unsent(initial.finish()).collect() })
 }
 
 /// One running watch.
@@ -155,6 +148,10 @@ struct Events {
     pending: VecDeque<Bytes>,
     /// None once the stream is over.
     changes: Option<Watch>,
+    /// Of the keys that are watched.
+    prefix: String,
+    /// What the store said when it would not wait for this watch any longer; only until that is dealt with.
+    left_behind: Option<Status>,
     writer: EventWriter,
     /// Newest revision that was sent or looked at.
     seen: Revision,
@@ -172,6 +169,10 @@ impl Events {
             if let Some(chunk) = self.pending.pop_front() {
                 return Some(chunk);
             }
+            if let Some(status) = self.left_behind.take() {
+                self.resume(&status).await;
+                continue;
+            }
             let changes = self.changes.as_mut()?;
             tokio::select! {
                 biased;
@@ -185,17 +186,25 @@ impl Events {
                         self.bookmark().await;
                     }
                     self.catch_up();
-                    self.changes = None;
+                    (self.changes, self.left_behind) = (None, None);
                 }
                 () = tick(&mut self.bookmarks) => self.bookmark().await,
             }
         }
     }
 
+    /// Goes on from the store's history, if that reaches back so far: a client that was busy for a while need not list again.
+    async fn resume(&mut self, otherwise: &Status) {
+        match self.writer.store().watch(&self.prefix, self.seen).await {
+            Ok(changes) => self.changes = Some(changes),
+            Err(_) => self.pending.push_back(self.writer.error(otherwise)),
+        }
+    }
+
     /// Sends what has happened up to now, then a bookmark for that revision: the store hands a change to its watchers before it shows the
     /// revision to readers, so nothing up to `now` is still on its way.
     async fn bookmark(&mut self) {
-        let now = self.writer.store_revision().await.unwrap_or(self.seen);
+        let now = self.writer.store().revision().await.unwrap_or(self.seen);
         self.catch_up();
         let Some(changes) = &self.changes else { return };
         // Who still reads the past is not that far.
@@ -244,7 +253,12 @@ impl Events {
             Err(StoreError::Compacted { requested, oldest }) => failure::too_old(requested, oldest),
             Err(other) => Status::internal(other.to_string()),
         };
-        self.changes = None;
+        // An informer of this process that is so far behind does better to list. History itself has the last word.
+        let was_live = self.changes.take().is_some_and(|changes| changes.is_live());
+        if status.code == 410 && was_live && self.member.is_some() {
+            self.left_behind = Some(status);
+            return Vec::new();
+        }
         vec![self.writer.error(&status)]
     }
 
@@ -297,7 +311,7 @@ mod tests {
     use piecework_store::{EmbeddedOptions, EmbeddedStore, Expect, Op, Store, Transaction};
 
     use super::*;
-    use crate::state::State;
+    use crate::{negotiation::Representation, render::Include, state::State};
 
     /// A watch of ConfigMaps that has seen revision 1.
     fn events(state: &Arc<State>, changes: Watch) -> Events {
@@ -306,6 +320,8 @@ mod tests {
         Events {
             pending: VecDeque::new(),
             changes: Some(changes),
+            prefix: keys::collection(kind, None),
+            left_behind: None,
             writer: EventWriter::new(state.clone(), kind, shape, Include::Metadata, ListOptions::default()),
             seen: 1,
             deadline: Box::pin(tokio::time::sleep(BOOKMARK_INTERVAL)),

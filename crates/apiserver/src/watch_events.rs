@@ -8,11 +8,12 @@ use std::sync::Arc;
 use bytes::Bytes;
 use piecework_api::{kinds::Kind, protobuf, status::Status};
 use piecework_json::{Map, Value, json};
-use piecework_store::{Change, Entry, Revision};
+use piecework_store::{Change, Entry, Revision, Store};
 
 use crate::{
     decoded::Decoded,
     failure::{Failure, Outcome},
+    found::Found,
     keys,
     list_options::ListOptions,
     negotiation::{Encoding, Representation},
@@ -45,13 +46,21 @@ impl EventWriter {
         EventWriter { state, kind, representation, encoding, include, options, columns_sent: false }
     }
 
-    pub(crate) async fn store_revision(&self) -> Option<Revision> {
-        self.state.store.revision().await.ok()
+    pub(crate) fn store(&self) -> &dyn Store {
+        &*self.state.store
     }
 
     /// An object that existed when the watch began.
-    pub(crate) fn added(&mut self, object: &Value) -> Vec<u8> {
-        self.line("ADDED", object)
+    pub(crate) fn added(&mut self, found: Found<'_>, out: &mut Vec<u8>) -> Outcome<()> {
+        if self.representation == Representation::Object && self.encoding != Encoding::Protobuf {
+            // As `Decoded::line`.
+            out.extend_from_slice(br#"{"type":"ADDED","object":"#);
+            found.write_json(out)?;
+            out.extend_from_slice(b"}\n");
+        } else {
+            out.extend_from_slice(&self.line("ADDED", &found.object()?));
+        }
+        Ok(())
     }
 
     /// The event of a change; empty when it does not concern this watcher.
@@ -114,7 +123,7 @@ impl EventWriter {
                     metadata.insert("annotations", annotations.clone());
                 }
                 let columns = !std::mem::replace(&mut self.columns_sent, true);
-                render::table_of(&self.state, self.kind, std::slice::from_ref(object), metadata, version, self.include, columns)
+                render::table_of(&self.state, self.kind, object, metadata, version, self.include, columns)
             }
         };
         self.encode(event, &shown)

@@ -29,7 +29,7 @@ pub trait Store: Send + Sync + 'static {
         false
     }
     /// Changes to keys beginning with `prefix` after revision `after`. A slow receiver never blocks writers: past a named limit it gets
-    /// `Compacted`.
+    /// `Compacted` instead of what waited for it, and may watch again from where it was.
     async fn watch(&self, prefix: &str, after: Revision) -> Result<Watch, Error>;
     /// Forgets history before `revision` (at most up to the present one).
     async fn compact(&self, revision: Revision) -> Result<(), Error>;

@@ -10,14 +10,13 @@ use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use std::time::Duration;
 
 use bytes::Bytes;
-use tokio::sync::mpsc;
 
-use crate::contract::Batch;
 use crate::error::Error;
 use crate::history::{History, HistoryLimits};
 use crate::model::{Change, Entry, Held, Page, Revision};
 use crate::recorded::{Gap, Place, Recorded, Stored};
 use crate::sizes::Sizes;
+use crate::watch::Watch;
 use crate::watchers::Watchers;
 
 /// Changes that were made since the objects in memory last moved together, from which on they do so again.
@@ -271,7 +270,7 @@ impl Memory {
     }
 
     /// Registers a watcher whose first batch is all of history after `after` that is in memory; nothing can come between the two.
-    pub(super) fn watch(&mut self, prefix: &str, after: Revision) -> Result<mpsc::Receiver<Batch>, Error> {
+    pub(super) fn watch(&mut self, prefix: &str, after: Revision) -> Result<Watch, Error> {
         self.check_known(after)?;
         let replay: Vec<Change> = self.history.changes_after(after).filter(|change| change.key.starts_with(prefix)).cloned().collect();
         Ok(self.watchers.register(prefix, replay))

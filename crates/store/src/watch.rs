@@ -3,11 +3,14 @@
 //! In: what was before, read some at a time, and batches of the store's writer. Out: batches in order. Never: a change twice, or a newer
 //! one before all older ones; a long past at once.
 
+use std::future::poll_fn;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+
 use tokio::sync::mpsc::{self, error::TryRecvError};
 
 use crate::contract::Batch;
 use crate::error::Error;
-use crate::model::Change;
+use crate::model::{Change, Revision};
 
 /// Changes read at a time, and the rest of the last one's transaction.
 pub(crate) const CHANGES_PER_READ: usize = 128;
@@ -23,19 +26,42 @@ pub(crate) trait Earlier: std::fmt::Debug + Send {
 pub struct Watch {
     past: Option<Box<dyn Earlier>>,
     /// None after an error that the past ended with.
-    live: Option<mpsc::Receiver<Batch>>,
+    live: Option<Arc<Mutex<mpsc::Receiver<Batch>>>>,
+}
+
+/// The writer's hold on what waits for a watcher.
+#[derive(Debug)]
+pub(crate) struct Backlog(Weak<Mutex<mpsc::Receiver<Batch>>>);
+
+impl Backlog {
+    /// Throws it away. Out: the revision before its first change, if it had any.
+    pub(crate) fn discard(&self) -> Option<Revision> {
+        let live = self.0.upgrade()?;
+        let mut live = lock(&live);
+        let first = live.try_recv().ok()?;
+        while live.try_recv().is_ok() {}
+        Some(first.ok()?.first()?.revision - 1)
+    }
+}
+
+fn lock(live: &Mutex<mpsc::Receiver<Batch>>) -> MutexGuard<'_, mpsc::Receiver<Batch>> {
+    live.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl From<mpsc::Receiver<Batch>> for Watch {
     fn from(live: mpsc::Receiver<Batch>) -> Self {
-        Watch { past: None, live: Some(live) }
+        Watch { past: None, live: Some(Arc::new(Mutex::new(live))) }
     }
 }
 
 impl Watch {
-    /// `past`: all that is before the first batch of `live`.
-    pub(crate) fn after(past: impl Earlier + 'static, live: mpsc::Receiver<Batch>) -> Self {
-        Watch { past: Some(Box::new(past)), live: Some(live) }
+    /// `past`: all that is before its first batch.
+    pub(crate) fn after(self, past: impl Earlier + 'static) -> Self {
+        Watch { past: Some(Box::new(past)), ..self }
+    }
+
+    pub(crate) fn backlog(&self) -> Backlog {
+        Backlog(self.live.as_ref().map(Arc::downgrade).unwrap_or_default())
     }
 
     /// The next batch; None when the watch is over. Dropping the future loses nothing.
@@ -49,7 +75,8 @@ impl Watch {
                 None => self.past = None,
             }
         }
-        self.live.as_mut()?.recv().await
+        let live = self.live.as_ref()?;
+        poll_fn(|context| lock(live).poll_recv(context)).await
     }
 
     /// Whether all that is left to come is new. The past may be long.
@@ -69,7 +96,7 @@ impl Watch {
                 None => self.past = None,
             }
         }
-        self.live.as_mut().ok_or(TryRecvError::Disconnected)?.try_recv()
+        lock(self.live.as_ref().ok_or(TryRecvError::Disconnected)?).try_recv()
     }
 
     /// Nothing follows an error.

@@ -2,7 +2,8 @@
 //!
 //! In: registrations with their replay, and groups of changes. Out: batches per watcher, or `Compacted` as the last word to one that is too
 //! slow.
-//! Never: waits for a receiver; splits a transaction over two batches; copies a change for each of many watchers.
+//! Never: waits for a receiver; splits a transaction over two batches; copies a change for each of many watchers; keeps changes for one
+//! that it has dropped, who may never read again.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -15,6 +16,7 @@ use crate::error::Error;
 use crate::history::change_bytes;
 use crate::model::{Change, Revision};
 use crate::recorded::Recorded;
+use crate::watch::{Backlog, Watch};
 
 /// Changes below one prefix that became visible together, for all its watchers.
 struct SharedBatch {
@@ -43,6 +45,7 @@ struct Watcher {
     sender: mpsc::Sender<Batch>,
     /// Room kept free so that a full buffer can still be followed by an error.
     last_word: mpsc::OwnedPermit<Batch>,
+    backlog: Backlog,
     /// Bytes of each batch that may still wait for the receiver, the oldest first.
     waiting: VecDeque<usize>,
     /// Their sum.
@@ -62,7 +65,8 @@ impl Watcher {
             return Some(self);
         }
         tracing::debug!(newest, bytes = self.waiting_bytes, "a watcher is too slow and is dropped");
-        self.last_word.send(Err(Error::Compacted { requested: batch.before, oldest: newest }));
+        let requested = self.backlog.discard().unwrap_or(batch.before);
+        self.last_word.send(Err(Error::Compacted { requested, oldest: newest }));
         None
     }
 
@@ -92,18 +96,19 @@ impl Watchers {
         (self.most_batches, self.most_bytes) = (batches.max(1), bytes);
     }
 
-    pub(super) fn register(&mut self, prefix: &str, replay: Vec<Change>) -> mpsc::Receiver<Batch> {
+    pub(super) fn register(&mut self, prefix: &str, replay: Vec<Change>) -> Watch {
         // The replay and the last word have places of their own.
         let (sender, receiver) = mpsc::channel(self.most_batches + 2);
         let last_word = sender.clone().try_reserve_owned().expect("a new channel has room");
-        let mut watcher = Watcher { sender, last_word, waiting: VecDeque::new(), waiting_bytes: 0 };
+        let watch = Watch::from(receiver);
+        let mut watcher = Watcher { sender, last_word, backlog: watch.backlog(), waiting: VecDeque::new(), waiting_bytes: 0 };
         if let Some(replay) = SharedBatch::new(replay) {
             watcher.waiting.push_back(replay.bytes);
             watcher.waiting_bytes = replay.bytes;
             watcher.sender.try_send(Ok(replay.changes)).expect("a new channel has room for the replay");
         }
         self.by_prefix.entry(prefix.to_owned()).or_default().push(watcher);
-        receiver
+        watch
     }
 
     pub(super) fn publish(&mut self, changes: &[Recorded], newest: Revision) {
@@ -148,19 +153,18 @@ mod tests {
     }
 
     #[test]
-    fn who_never_reads_holds_no_more_than_so_many_bytes() {
+    fn who_never_reads_holds_no_more_than_so_many_bytes_and_then_none() {
         let mut watchers = Watchers::default();
         watchers.set_buffer(1000, 10_000);
         let mut idle = watchers.register("/", vec![write(2, 6000).change]);
         let mut reading = watchers.register("/", Vec::new());
-        for revision in 3..=9 {
+        let mut held = Vec::new();
+        for (revision, batches_held) in [(3, 1), (4, 2), (5, 0), (6, 0)] {
             watchers.publish(&[write(revision, 3000)], revision);
-            assert_eq!(reading.try_recv().unwrap().unwrap()[0].revision, revision);
+            held.push(Arc::downgrade(&reading.try_recv().unwrap().unwrap()));
+            assert_eq!(held.iter().filter_map(std::sync::Weak::upgrade).count(), batches_held, "{revision}");
         }
-        for revision in 2..=4 {
-            assert_eq!(idle.try_recv().unwrap().unwrap()[0].revision, revision);
-        }
-        assert!(matches!(idle.try_recv(), Ok(Err(Error::Compacted { requested: 4, oldest: 5 }))));
+        assert!(matches!(idle.try_recv(), Ok(Err(Error::Compacted { requested: 1, oldest: 5 }))));
         assert!(matches!(idle.try_recv(), Err(TryRecvError::Disconnected)));
     }
 

@@ -16,36 +16,51 @@ use crate::schema::{self, Definition, Field, Number, Type};
 const OBJECT_META: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.ObjectMeta";
 const LIST_META: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.ListMeta";
 
+/// The number of `items` in every list.
+const ITEMS: u32 = 2;
+
 /// An object in its envelope (`k8s\0` and a message `Unknown`).
 pub fn encode(object: &Value) -> Option<Vec<u8>> {
-    let api_version = object["apiVersion"].as_str()?;
-    let kind = object["kind"].as_str()?;
-    let fields = object.as_object()?;
-    let raw = match (api_version.strip_prefix("meta.k8s.io/"), kind) {
-        (Some(_), "PartialObjectMetadata") => metadata_only(fields)?,
-        (Some(_), "PartialObjectMetadataList") => {
-            let mut list = Vec::new();
-            part(&mut list, 1, LIST_META, fields.get("metadata"))?;
-            for item in fields.get("items")?.as_array()? {
-                delimited(&mut list, 2, &metadata_only(item.as_object()?)?);
-            }
-            list
-        }
-        _ => {
-            let definition = schema::by_kind(api_version, kind)?;
-            let mut raw = Vec::new();
-            message(definition, &definition.numbers, fields, &mut raw);
-            raw
-        }
-    };
+    list_head(object, 0)
+}
+
+/// The envelope of a list without its items, which follow it as `list_item` writes them. `following`: their bytes.
+pub fn list_head(list: &Value, following: usize) -> Option<Vec<u8>> {
+    let (api_version, kind) = (list["apiVersion"].as_str()?, list["kind"].as_str()?);
+    let raw = without_envelope(list)?;
     let mut type_meta = Vec::with_capacity(api_version.len() + kind.len() + 4);
     delimited(&mut type_meta, 1, api_version.as_bytes());
     delimited(&mut type_meta, 2, kind.as_bytes());
     let mut envelope = Vec::with_capacity(raw.len() + type_meta.len() + 20);
     envelope.extend_from_slice(MAGIC);
     delimited(&mut envelope, 1, &type_meta);
-    delimited(&mut envelope, 2, &raw);
+    key(&mut envelope, 2, 2);
+    number_bytes(&mut envelope, (raw.len() + following) as u64);
+    envelope.extend_from_slice(&raw);
     Some(envelope)
+}
+
+/// Adds an object as one of a list's items.
+pub fn list_item(out: &mut Vec<u8>, object: &Value) -> Option<()> {
+    delimited(out, ITEMS, &without_envelope(object)?);
+    Some(())
+}
+
+fn without_envelope(object: &Value) -> Option<Vec<u8>> {
+    let api_version = object["apiVersion"].as_str()?;
+    let mut raw = Vec::new();
+    match (api_version.strip_prefix("meta.k8s.io/"), object["kind"].as_str()?) {
+        (Some(_), "PartialObjectMetadata") => part(&mut raw, 1, OBJECT_META, object.get("metadata"))?,
+        (Some(_), "PartialObjectMetadataList") => {
+            part(&mut raw, 1, LIST_META, object.get("metadata"))?;
+            object["items"].as_array().into_iter().flatten().try_for_each(|item| list_item(&mut raw, item))?;
+        }
+        (_, kind) => {
+            let definition = schema::by_kind(api_version, kind)?;
+            message(definition, &definition.numbers, object.as_object()?, &mut raw);
+        }
+    }
+    Some(raw)
 }
 
 /// One event of a watch: a frame that begins with its length, and in it `WatchEvent {1: type, 2: RawExtension {1: envelope}}`.
@@ -59,12 +74,6 @@ pub fn watch_event(event: &str, envelope: &[u8]) -> Vec<u8> {
     let length = u32::try_from(frame.len() - 4).unwrap_or(u32::MAX);
     frame[..4].copy_from_slice(&length.to_be_bytes());
     frame
-}
-
-fn metadata_only(object: &Map) -> Option<Vec<u8>> {
-    let mut raw = Vec::new();
-    part(&mut raw, 1, OBJECT_META, object.get("metadata"))?;
-    Some(raw)
 }
 
 /// One field that is a message of the named definition.

@@ -11,7 +11,7 @@ mod tests;
 
 use piecework_json::Value;
 
-pub use encode::{encode, watch_event};
+pub use encode::{encode, list_head, list_item, watch_event};
 
 use crate::{schema, status::Status};
 

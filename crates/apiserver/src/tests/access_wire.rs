@@ -8,7 +8,10 @@ use tokio::{
 use tokio_rustls::{TlsConnector, client::TlsStream};
 
 use super::*;
-use crate::{body::MAX_BODY_BYTES, serve::MAX_HEADER_BYTES};
+use crate::{
+    body::MAX_BODY_BYTES,
+    serve::{MAX_CONNECTIONS, MAX_HEADER_BYTES, serve},
+};
 
 pub(super) struct Served {
     pub(super) server: Server,
@@ -17,17 +20,21 @@ pub(super) struct Served {
 }
 
 pub(super) async fn served() -> Served {
+    served_to(MAX_CONNECTIONS).await
+}
+
+async fn served_to(most_connections: usize) -> Served {
     let server = server().await;
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
     let (stop, shutdown) = watch::channel(false);
     let (api, tls) = (server.api.clone(), server.pki.server_config(&[]).unwrap());
-    tokio::spawn(async move { api.serve(listener, tls, shutdown).await });
+    tokio::spawn(serve(api.state, listener, tls, shutdown, most_connections));
     Served { server, address, _stop: stop }
 }
 
 impl Served {
-    async fn connect(&self) -> TlsStream<TcpStream> {
+    pub(super) async fn connect(&self) -> TlsStream<TcpStream> {
         self.connect_as(self.server.pki.client_config("admin", &["system:masters"]).unwrap()).await.unwrap()
     }
 
@@ -39,18 +46,18 @@ impl Served {
 
     /// Sends and answers with the status line; "" when the server hung up without one.
     async fn status(&self, request: &[u8]) -> String {
-        status_on(self.connect().await, request).await
+        status_on(&mut self.connect().await, request).await
     }
 
     /// The status code that a caller gets; 0 when the server hung up without one.
     pub(super) async fn code(&self, caller: rustls::ClientConfig, request: &[u8]) -> u16 {
-        let Ok(stream) = self.connect_as(caller).await else { return 0 };
-        let line = status_on(stream, request).await;
+        let Ok(mut stream) = self.connect_as(caller).await else { return 0 };
+        let line = status_on(&mut stream, request).await;
         line.split(' ').nth(1).and_then(|code| code.parse().ok()).unwrap_or_default()
     }
 }
 
-async fn status_on(mut stream: TlsStream<TcpStream>, request: &[u8]) -> String {
+async fn status_on(stream: &mut TlsStream<TcpStream>, request: &[u8]) -> String {
     // The server may answer and hang up before everything is sent.
     let _ = stream.write_all(request).await;
     let _ = stream.flush().await;
@@ -151,6 +158,23 @@ async fn slow_callers_are_in_nobodys_way() {
     }
     assert_eq!(served.status(b"GET /readyz HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n").await, "HTTP/1.1 200 OK");
     drop(open);
+}
+
+#[tokio::test]
+async fn strangers_with_all_connections_keep_nobody_out() {
+    const READY: &[u8] = b"GET /readyz HTTP/1.1\r\nHost: localhost\r\n\r\n";
+    let served = served_to(4).await;
+    let mut known = served.connect().await;
+    assert_eq!(status_on(&mut known, READY).await, "HTTP/1.1 200 OK");
+    let mut strangers = Vec::new();
+    for _ in 0..3 {
+        strangers.push(served.connect_as(tls::anonymous(&served.server.pki)).await.unwrap());
+    }
+    assert_eq!(served.status(READY).await, "HTTP/1.1 200 OK");
+    assert_eq!(status_on(&mut strangers[0], READY).await, "");
+    for connection in [&mut strangers[1], &mut known] {
+        assert_eq!(status_on(connection, READY).await, "HTTP/1.1 200 OK");
+    }
 }
 
 /// What is not finished in time ends, by the server's own clock: a handshake, a head, a body.

@@ -196,7 +196,7 @@ async fn a_panic_is_an_answer() {
     assert!(poisoned.join().is_err());
     let status = server.post(CONFIGMAPS, &configmap("a", json!({}))).await.expect(500);
     assert_eq!(status["reason"], "InternalError");
-    server.get(CONFIGMAPS).await.expect(200);
+    server.get("/api/v1/namespaces/default").await.expect(200);
 }
 
 #[tokio::test]

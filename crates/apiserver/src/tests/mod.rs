@@ -13,6 +13,7 @@ mod discovery;
 mod errors;
 mod habits;
 mod listing;
+mod long_answers;
 mod objects;
 mod pods;
 mod policy;

@@ -3,7 +3,7 @@
 use super::*;
 
 /// Another server on the same store, as after a restart.
-async fn started_again(server: &Server) -> ApiServer {
+pub(super) async fn started_again(server: &Server) -> ApiServer {
     let options = Options {
         store: server.store.clone(),
         advertise: String::new(),

@@ -144,7 +144,7 @@ impl Store for EmbeddedStore {
         let mut memory = self.memory.write();
         let live = memory.watch(prefix, after)?;
         let through = memory.spilled_through();
-        Ok(if after < through { Watch::after(self.past(prefix, after, through), live) } else { live.into() })
+        Ok(if after < through { live.after(self.past(prefix, after, through)) } else { live })
     }
 
     async fn compact(&self, revision: Revision) -> Result<(), Error> {

@@ -65,11 +65,8 @@ async fn a_slow_watcher_is_told_and_dropped() {
         assert_eq!(set(&store, "a", &number.to_string()).await, number);
         assert_eq!(next(&mut quick).await, [("a".to_owned(), number, true)]);
     }
-    // The buffer and the unused place for a replay hold three batches; then comes the last word.
-    for number in 2..=4 {
-        assert_eq!(next(&mut slow).await, [("a".to_owned(), number, true)]);
-    }
-    assert_eq!(compacted(slow.recv().await.unwrap()), (4, 5));
+    // The buffer and the unused place for a replay held three batches.
+    assert_eq!(compacted(slow.recv().await.unwrap()), (1, 5));
     assert!(slow.recv().await.is_none());
 }
 

@@ -194,7 +194,7 @@ impl Store for EtcdStore {
         memory.check_known(after)?;
         let through = memory.newest();
         let live = memory.watch(prefix, through)?;
-        Ok(if after < through { Watch::after(RecentChanges::new(&self.shared.memory, prefix, after, through), live) } else { live.into() })
+        Ok(if after < through { live.after(RecentChanges::new(&self.shared.memory, prefix, after, through)) } else { live })
     }
 
     async fn compact(&self, revision: Revision) -> Result<(), Error> {

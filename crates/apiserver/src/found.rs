@@ -1,0 +1,59 @@
+//! One object that a list has come to.
+//!
+//! In: a store entry, and its object where a selector had to see that. Out: the object, or its JSON. Never: decodes what can be sent as it
+//! is stored; sends as it is stored what was there before this server began, and may lack defaults that this version has.
+
+use piecework_api::{kinds::Kind, status::Status};
+use piecework_json::Value;
+use piecework_store::Entry;
+
+use crate::{
+    decoded::CHECKED_REVISIONS,
+    failure::Outcome,
+    keys::{self, InOrder},
+    list_options::ListOptions,
+    state::State,
+};
+
+pub(crate) struct Found<'a> {
+    state: &'a State,
+    kind: &'a Kind,
+    pub(crate) entry: &'a Entry,
+    decoded: Option<Value>,
+}
+
+impl<'a> Found<'a> {
+    /// None: the selectors do not want it.
+    pub(crate) fn selected(state: &'a State, kind: &'a Kind, entry: &'a Entry, options: &ListOptions) -> Outcome<Option<Self>> {
+        if options.selects_all() {
+            return Ok(Some(Found { state, kind, entry, decoded: None }));
+        }
+        if !options.prefilter.may_match(&entry.value) {
+            return Ok(None);
+        }
+        let object = state.decoded.peek(kind, entry)?;
+        Ok(options.matches(kind, &object).then_some(Found { state, kind, entry, decoded: Some(object) }))
+    }
+
+    pub(crate) fn object(self) -> Outcome<Value> {
+        self.decoded.map_or_else(|| self.state.decoded.peek(self.kind, self.entry), Ok)
+    }
+
+    /// Adds it in one line, without the line's end.
+    pub(crate) fn write_json(self, out: &mut Vec<u8>) -> Outcome<()> {
+        let (kind, entry, start) = (self.kind, self.entry, out.len());
+        // Events are stored in one of their two forms, whichever they came in.
+        let is_current = entry.mod_revision > self.state.began_at && kind.kind != "Event";
+        if is_current && keys::write_versioned(out, &entry.value, entry.mod_revision).is_some() {
+            debug_assert!(
+                !entry.mod_revision.is_multiple_of(CHECKED_REVISIONS)
+                    || serde_json::from_slice::<Value>(&out[start..]).ok() == keys::decode(kind, entry).ok(),
+                "{} is not stored as it is read",
+                entry.key
+            );
+            return Ok(());
+        }
+        let written = serde_json::to_writer(out, &InOrder { object: &self.object()?, versioned: true });
+        written.map_err(|error| Status::internal(error.to_string()).into())
+    }
+}
