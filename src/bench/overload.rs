@@ -16,7 +16,7 @@ use hyper_util::{
 };
 use k8s_openapi::api::{
     batch::v1::Job,
-    core::v1::{ConfigMap, Namespace, Node},
+    core::v1::{ConfigMap, EnvVar, Namespace, Node},
 };
 use kube::{
     Api, Resource,
@@ -42,6 +42,8 @@ const BYTES: usize = 1024;
 const LISTED: usize = 10_000;
 /// Of these, how many are created at the same time.
 const PREPARED_AT_ONCE: usize = 32;
+/// Of a large Job.
+const VARIABLES: usize = 10_000;
 
 #[derive(Debug, Clone, Copy, clap::ValueEnum)]
 pub enum Flood {
@@ -49,6 +51,8 @@ pub enum Flood {
     ConfigMaps,
     /// New Jobs of one Pod, which make work for controllers and nodes.
     Jobs,
+    /// The same, suspended, each with 10,000 variables.
+    LargeJobs,
     /// All of 10,000 ConfigMaps, without pages.
     Lists,
     /// The same, and nobody reads the answers.
@@ -87,6 +91,7 @@ pub async fn run(fleet: &Fleet, options: &OverloadOptions) -> anyhow::Result<Vec
             match options.flood {
                 Flood::ConfigMaps => flood.spawn(create(Api::namespaced(client, NAMESPACE), config_map(""), name, end)),
                 Flood::Jobs => flood.spawn(create(Api::namespaced(client, NAMESPACE), job("", 1, 1, "NonIndexed")?, name, end)),
+                Flood::LargeJobs => flood.spawn(create(Api::namespaced(client, NAMESPACE), large_job()?, name, end)),
                 Flood::Lists => flood.spawn(list(client, end)),
                 Flood::UnreadLists => flood.spawn(list_without_reading(client, end)),
             };
@@ -102,6 +107,7 @@ pub async fn run(fleet: &Fleet, options: &OverloadOptions) -> anyhow::Result<Vec
     let (there, asked) = match options.flood {
         Flood::ConfigMaps => (created(Api::<ConfigMap>::namespaced(own, NAMESPACE)).await?, "new ConfigMaps"),
         Flood::Jobs => (created(Api::<Job>::namespaced(own, NAMESPACE)).await?, "new Jobs"),
+        Flood::LargeJobs => (created(Api::<Job>::namespaced(own, NAMESPACE)).await?, "large Jobs"),
         Flood::Lists => (done, "large lists"),
         Flood::UnreadLists => (done, "large lists that they do not read"),
     };
@@ -148,6 +154,16 @@ fn config_map(name: &str) -> ConfigMap {
     let mut map = ConfigMap { data: Some(BTreeMap::from([("data".to_owned(), "x".repeat(BYTES))])), ..ConfigMap::default() };
     map.metadata.name = Some(name.to_owned());
     map
+}
+
+fn large_job() -> anyhow::Result<Job> {
+    let mut large = job("", 1, 1, "NonIndexed")?;
+    let spec = large.spec.as_mut().context("a Job without a spec")?;
+    spec.suspend = Some(true);
+    for container in spec.template.spec.iter_mut().flat_map(|pod| &mut pod.containers) {
+        container.env = Some((0..VARIABLES).map(|number| EnvVar { name: format!("V{number}"), ..EnvVar::default() }).collect());
+    }
+    Ok(large)
 }
 
 /// The namespace, and what is to be listed in it.

@@ -1,69 +1,69 @@
 //! Requests with much to compute: the other tasks of their thread go on elsewhere meanwhile. Without this, as many such requests as there
 //! are processors stop everybody.
 //!
-//! In: a request's body and its work, or a part of the work that turned out to be large. Out: what the work comes to. Never: in a runtime
-//! of one thread (simulations), where there is no elsewhere.
+//! In: a request's work, or a part of it, that turns out to be large. Out: what the work comes to. Never: in a runtime of one thread
+//! (simulations), where there is no elsewhere.
 
 use std::{
+    cell::Cell,
     future::{Future, poll_fn},
-    pin::pin,
+    pin::Pin,
 };
 
-use axum::body::Body;
-use http_body::Body as _;
 use tokio::{
     runtime::{Handle, RuntimeFlavor},
-    sync::{Semaphore, SemaphorePermit},
+    sync::Semaphore,
     task::block_in_place,
 };
 
-/// Bodies, and stored bytes of a list, from which on it is worth it; what is done with fewer takes milliseconds at most.
-pub const LARGE_BODY_BYTES: u64 = 64 * 1024;
+/// Bodies, objects, and stored bytes of a list, from which on it is worth it; what is done with fewer takes milliseconds at most.
+pub const LARGE_BYTES: usize = 64 * 1024;
 
-/// Requests that are carried out so at the same time.
-pub const MAX_REQUESTS_ASIDE: usize = 16;
-static PLACES: Semaphore = Semaphore::const_new(MAX_REQUESTS_ASIDE);
+/// Parts of requests that are carried out so at the same time. Whole requests are bounded by their seats.
+pub const MAX_PARTS_ASIDE: usize = 16;
+static PLACES: Semaphore = Semaphore::const_new(MAX_PARTS_ASIDE);
 
-/// One of unknown length may be large.
-pub(crate) fn is_large(body: &Body) -> bool {
-    let size = body.size_hint();
-    size.upper().is_none_or(|most| most >= LARGE_BODY_BYTES)
+tokio::task_local! {
+    static IS_ASIDE: Cell<bool>;
 }
 
-pub(crate) async fn run<F: Future>(large: bool, work: F) -> F::Output {
-    let Some(_place) = place(large) else { return work.await };
-    let mut work = pin!(work);
-    poll_fn(|context| block_in_place(|| work.as_mut().poll(context))).await
+/// A request's work, which may call `from_now_on`.
+pub(crate) fn run<F: Future + Unpin>(mut work: F) -> impl Future<Output = F::Output> {
+    let polled = poll_fn(move |context| {
+        let mut poll = || Pin::new(&mut work).poll(context);
+        if IS_ASIDE.with(Cell::get) { block_in_place(poll) } else { poll() }
+    });
+    IS_ASIDE.scope(Cell::new(false), polled)
+}
+
+/// The rest of the work that `run` has been given.
+pub(crate) async fn from_now_on() {
+    if has_elsewhere() && IS_ASIDE.try_with(|is_aside| is_aside.set(true)).is_ok() {
+        // It counts from the next poll.
+        tokio::task::yield_now().await;
+    }
 }
 
 /// The same for a part that waits for nothing. `bytes`: what it works on.
 pub(crate) fn compute<T>(bytes: usize, work: impl FnOnce() -> T) -> T {
-    match place(bytes as u64 >= LARGE_BODY_BYTES) {
-        Some(_place) => block_in_place(work),
-        None => work(),
+    // They take threads that others need for blocking work.
+    match (bytes >= LARGE_BYTES && has_elsewhere()).then(|| PLACES.try_acquire()) {
+        Some(Ok(_place)) => block_in_place(work),
+        _ => work(),
     }
 }
 
-/// None: the work is done where it is.
-fn place(large: bool) -> Option<SemaphorePermit<'static>> {
-    let elsewhere = large && Handle::try_current().is_ok_and(|handle| handle.runtime_flavor() == RuntimeFlavor::MultiThread);
-    // They take threads that others need for blocking work.
-    if elsewhere { PLACES.try_acquire().ok() } else { None }
+fn has_elsewhere() -> bool {
+    Handle::try_current().is_ok_and(|handle| handle.runtime_flavor() == RuntimeFlavor::MultiThread)
 }
 
 #[cfg(test)]
 mod tests {
     use std::{sync::mpsc, time::Duration};
 
-    use super::*;
+    use futures::FutureExt;
 
-    #[test]
-    fn sizes() {
-        let sized = |bytes: usize| is_large(&Body::from(vec![0; bytes]));
-        assert_eq!((sized(0), sized(1000), sized(100_000)), (false, false, true));
-        let unknown = futures::stream::iter([Ok::<_, std::io::Error>("x")]);
-        assert!(is_large(&Body::from_stream(unknown)));
-    }
+    use super::*;
 
     #[test]
     fn others_go_on() {
@@ -71,10 +71,12 @@ mod tests {
         for whole in [true, false] {
             let (done, heard) = mpsc::channel();
             let computing = runtime.spawn(async move {
-                // Queued on this task's own thread, which is the only one.
-                tokio::spawn(async move { done.send(()) });
-                let work = move || heard.recv_timeout(Duration::from_secs(60));
-                if whole { run(true, async move { work() }).await } else { compute(100_000, work) }
+                let work = move || {
+                    // Queued on this task's own thread, which is the only one.
+                    tokio::spawn(async move { done.send(()) });
+                    heard.recv_timeout(Duration::from_secs(60))
+                };
+                if whole { run(Box::pin(from_now_on().map(|()| work()))).await } else { compute(100_000, work) }
             });
             assert!(matches!(runtime.block_on(computing), Ok(Ok(()))), "{whole}");
         }

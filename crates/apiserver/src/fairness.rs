@@ -3,9 +3,10 @@
 //!
 //! In: whose request it is, its body. Out: a seat, at once or in turn: users take turns, within a user's turns the programs, within a
 //! program's its connections. 429 with `Retry-After` where more wait than the limits name. Never: a seat for what lasts (logs, streams, a
-//! watch after its first list); a wait of the components in this process, or of a health check. Nodes have seats of their own: a flood of
-//! work must not make them look lost. So have reads, which never wait for the disk or for a quota's turn, and large lists, each of which
-//! keeps a processor busy. Who leaves too many answers unread gets no seat (`unsent`).
+//! watch after its first list); a wait of a health check, or of the components in this process unless their object is large. Nodes have
+//! seats of their own: a flood of work must not make them look lost. So have reads, which never wait for the disk or for a quota's turn,
+//! and whatever is large: lists, objects, collections to delete. Each of those keeps a processor busy. Who leaves too many answers unread
+//! gets no seat (`unsent`).
 
 use std::{convert::Infallible, net::SocketAddr, time::Duration};
 
@@ -22,11 +23,12 @@ use piecework_fairness::{Seat, Seats, name};
 
 use crate::{
     access::nodes,
-    aside::MAX_REQUESTS_ASIDE,
+    aside::{self, LARGE_BYTES, MAX_PARTS_ASIDE},
     authentication::Identity,
     body,
     chunks::{CHUNK_BYTES, Chunks, in_turn},
     failure::{Failure, Outcome},
+    keys,
     path::Target,
     state::Exchange,
     unsent::{self, Unsent},
@@ -40,6 +42,8 @@ pub const SEATS: usize = 64;
 pub const LARGE_LIST_BYTES: usize = 256 << 10;
 /// Large lists that are made at the same time; on a machine of more than four processors, one for every two of them.
 pub const LARGE_LIST_SEATS: usize = 2;
+/// Requests about large objects for each seat of large lists, and as many deletions of large collections: they also wait for the disk.
+pub const LARGE_WRITES_PER_LIST: usize = 2;
 /// Requests that wait for a seat. Beyond it only connections may wait that have no waiting request yet.
 pub const WAITING_REQUESTS: usize = 4096;
 /// How long a request waits for its seat: a quarter of the longest request, as upstream.
@@ -54,6 +58,8 @@ const FROM_NODES: &[&str] = &["log", "exec", "attach", "portforward"];
 pub(crate) struct Fairness {
     reads: Seats,
     large_lists: Seats,
+    large_objects: Seats,
+    large_deletions: Seats,
     writes: Seats,
     nodes: Seats,
     arrived: WaitingBodies,
@@ -72,10 +78,13 @@ pub(crate) struct Place {
 impl Default for Fairness {
     fn default() -> Self {
         let processors = std::thread::available_parallelism().map_or(1, usize::from);
+        // More would be made on the threads that everybody needs.
+        let lists = (processors / 2).clamp(LARGE_LIST_SEATS, MAX_PARTS_ASIDE);
         Fairness {
             reads: Seats::new(SEATS),
-            // More would be made on the threads that everybody needs.
-            large_lists: Seats::new((processors / 2).clamp(LARGE_LIST_SEATS, MAX_REQUESTS_ASIDE)),
+            large_lists: Seats::new(lists),
+            large_objects: Seats::new(lists * LARGE_WRITES_PER_LIST),
+            large_deletions: Seats::new(lists * LARGE_WRITES_PER_LIST),
             writes: Seats::new(SEATS),
             nodes: Seats::new(SEATS),
             arrived: WaitingBodies::default(),
@@ -87,10 +96,14 @@ impl Default for Fairness {
 }
 
 #[derive(Clone, Copy)]
-enum Work {
+pub(crate) enum Work {
     Read,
-    LargeList,
     Write,
+    LargeList,
+    /// Its body is large, or the object that it names.
+    LargeObject,
+    /// Of a collection. It may take a minute, which no list and no object should wait for.
+    LargeDeletion,
 }
 
 /// Whose request it is: user, program, connection. Turns by connection alone would favour who opens many, as HTTP/1.1 clients do; by user
@@ -106,16 +119,22 @@ fn full() -> Failure {
 }
 
 impl Fairness {
-    /// `from`: None for components of this process, which need none.
+    /// `from`: None for components of this process. They need one only for a large object, or whoever makes many such could keep all
+    /// processors busy through them; and they are never refused.
     async fn seat(&self, from: Option<SocketAddr>, caller: &Identity, headers: &HeaderMap, work: Work) -> Outcome<Option<Place>> {
-        let Some(from) = from else { return Ok(None) };
+        let Some(from) = from else {
+            let Work::LargeObject = work else { return Ok(None) };
+            return Ok(Some(Place { _seat: self.large_objects.take(&[0, sender(caller), 0]).await, unsent: self.unsent_objects.clone() }));
+        };
         let seats = match work {
             _ if nodes::name_of(caller).is_some() => &self.nodes,
             Work::Read => &self.reads,
             Work::LargeList => &self.large_lists,
+            Work::LargeObject => &self.large_objects,
+            Work::LargeDeletion => &self.large_deletions,
             Work::Write => &self.writes,
         };
-        let unsent = if matches!(work, Work::LargeList) { &self.unsent_lists } else { &self.unsent_objects };
+        let unsent = if matches!(work, Work::LargeList | Work::LargeDeletion) { &self.unsent_lists } else { &self.unsent_objects };
         let flow @ [user, ..] = flow(caller, from, headers);
         // Whoever asks for little is not sent away because others ask for much. And a connection that waits costs no time, while one that
         // is refused may ask again at once (docs/performance.md).
@@ -138,14 +157,25 @@ impl Fairness {
 }
 
 impl Exchange {
-    /// To be called before a request is worked on. Those with a body, and lists, get their seats later.
-    pub(crate) async fn sit(&self, target: &Target, verb: Verb) -> Outcome<()> {
+    /// To be called once a request is allowed: notes whose connection it is, and whether it is about something large.
+    pub(crate) fn weigh(&mut self, target: &Target, verb: Verb) {
         if let (Some(connection), Some(from)) = (&self.connection, self.peer) {
             connection.is_used_by(|| {
                 let [user, program, _] = flow(&self.caller, from, &self.headers);
                 [user, program]
             });
         }
+        let Target::Resource(path) = target else { return };
+        let (store, key) = (&self.state.store, |name| keys::object(path.kind, path.namespace.as_deref(), name));
+        self.heavy = match path.name.as_deref() {
+            Some(name) if store.size(&key(name)) >= LARGE_BYTES => Some(Work::LargeObject),
+            None if verb == Verb::DeleteCollection && store.held(&key("")).in_directory >= LARGE_LIST_BYTES => Some(Work::LargeDeletion),
+            _ => None,
+        };
+    }
+
+    /// To be called before a request is worked on. Those with a body, and lists, get their seats later.
+    pub(crate) async fn sit(&self, target: &Target, verb: Verb) -> Outcome<()> {
         let works = match target {
             Target::Resource(path) => !path.subresource.as_deref().is_some_and(|part| FROM_NODES.contains(&part)),
             Target::OpenApiV2 | Target::OpenApiV3(_) => true,
@@ -167,7 +197,7 @@ impl Exchange {
         let mut arrived = self.peer.map(|_| all.begin(&self.caller));
         let charge = |bytes| if arrived.as_mut().is_none_or(|arrived| arrived.add(bytes)) { Ok(()) } else { Err(full()) };
         let bytes = body::read(body, charge).await?;
-        self.wait_for_seat(Work::Write).await?;
+        self.wait_for_seat(if bytes.len() < LARGE_BYTES { Work::Write } else { Work::LargeObject }).await?;
         Ok(bytes)
     }
 
@@ -196,9 +226,13 @@ impl Exchange {
 
     /// It is kept until the request is answered.
     async fn wait_for_seat(&self, work: Work) -> Outcome<()> {
+        let work = self.heavy.unwrap_or(work);
         if let Some(seat) = self.state.fairness.seat(self.peer, &self.caller, &self.headers, work).await? {
             // A request asks once, so there is none yet.
             let _ = self.seat.set(seat);
+        }
+        if matches!(work, Work::LargeObject | Work::LargeDeletion) {
+            aside::from_now_on().await;
         }
         Ok(())
     }
@@ -267,31 +301,46 @@ mod tests {
         // Somebody else may wait. What this process itself asks needs no seat, and writes and nodes have their own.
         assert!(ask(Some(client(2)), &admin, Work::Read).now_or_never().is_none());
         assert!(matches!(ask(None, &admin, Work::Read).await, Ok(None)));
+        assert!(matches!(ask(None, &admin, Work::LargeObject).await, Ok(Some(_))));
         assert!(matches!(ask(Some(client(2)), &admin, Work::Write).await, Ok(Some(_))));
         assert!(matches!(ask(Some(client(2)), &node, Work::Read).await, Ok(Some(_))));
     }
 
     #[tokio::test]
-    async fn only_large_lists_wait_for_large_lists() {
+    async fn only_what_is_large_waits_for_its_like() {
         let server = server().await;
         let large = json!({"metadata": {"name": "large"}, "data": {"a": "x".repeat(LARGE_LIST_BYTES)}});
+        let small = json!({"metadata": {"name": "small"}});
+        server.post(CONFIGMAPS, &small).await.expect(201);
         let version = server.post(CONFIGMAPS, &large).await.expect(201)["metadata"]["resourceVersion"].as_str().unwrap().to_owned();
-        let _taken = all_of(&server.api.state.fairness.large_lists);
+        let (large, small, elsewhere) = (large.to_string(), small.to_string(), "/api/v1/namespaces/kube-system/configmaps");
         tokio::time::pause();
+        // (method, path, body, the seats that it needs)
         let rows = [
-            (CONFIGMAPS.to_owned(), 429),
-            ("/api/v1/configmaps?limit=500".to_owned(), 429),
-            (format!("{CONFIGMAPS}?watch=true"), 429),
-            (format!("{CONFIGMAPS}?watch=true&resourceVersion={version}"), 200),
-            (format!("{CONFIGMAPS}?fieldSelector=metadata.name%3Dlarge"), 200),
-            (format!("{CONFIGMAPS}/large"), 200),
-            ("/api/v1/namespaces/kube-system/configmaps".to_owned(), 200),
+            ("GET", CONFIGMAPS.to_owned(), "", "lists"),
+            ("GET", "/api/v1/configmaps?limit=500".to_owned(), "", "lists"),
+            ("GET", format!("{CONFIGMAPS}?watch=true"), "", "lists"),
+            ("GET", format!("{CONFIGMAPS}?watch=true&resourceVersion={version}"), "", ""),
+            ("GET", format!("{CONFIGMAPS}?fieldSelector=metadata.name%3Dsmall"), "", ""),
+            ("GET", elsewhere.to_owned(), "", ""),
+            ("GET", format!("{CONFIGMAPS}/large"), "", "objects"),
+            ("GET", format!("{CONFIGMAPS}/small"), "", ""),
+            ("DELETE", format!("{CONFIGMAPS}/large?dryRun=All"), "", "objects"),
+            ("POST", format!("{elsewhere}?dryRun=All"), &large, "objects"),
+            ("POST", format!("{elsewhere}?dryRun=All"), &small, ""),
+            ("DELETE", format!("{CONFIGMAPS}?dryRun=All"), "", "deletions"),
+            ("DELETE", format!("{elsewhere}?dryRun=All"), "", ""),
         ];
-        for (path, code) in rows {
-            let mut request = request("GET", &path, &[], Body::empty());
-            request.extensions_mut().insert(Peer(client(1)));
-            request.extensions_mut().insert(Caller(Arc::new(Identity::new("admin", &["system:masters"]))));
-            assert_eq!(handle(server.api.state.clone(), request).await.status(), code, "{path}");
+        let Fairness { large_lists, large_objects, large_deletions, .. } = &server.api.state.fairness;
+        for (which, seats) in [("lists", large_lists), ("objects", large_objects), ("deletions", large_deletions)] {
+            let _taken = all_of(seats);
+            for (method, path, body, needed) in &rows {
+                let mut request = request(method, path, &[], body.to_string());
+                request.extensions_mut().insert(Peer(client(1)));
+                request.extensions_mut().insert(Caller(Arc::new(Identity::new("admin", &["system:masters"]))));
+                let code = handle(server.api.state.clone(), request).await.status();
+                assert!(if *needed == which { code == 429 } else { code.is_success() }, "{method} {path} without {which}: {code}");
+            }
         }
     }
 
@@ -318,6 +367,7 @@ mod tests {
                 upgrade: None,
                 peer: Some(client(1)),
                 connection: None,
+                heavy: None,
                 seat: OnceLock::new(),
             };
             assert_eq!(exchange.read(Body::from("{}")).await.is_ok(), fine, "{}", exchange.caller.user);

@@ -126,6 +126,7 @@ pub(crate) async fn handle(state: Arc<State>, request: Request<Body>) -> Respons
         upgrade: parts.extensions.remove(),
         peer: parts.extensions.remove::<Peer>().map(|peer| peer.0),
         connection: parts.extensions.remove(),
+        heavy: None,
         seat: OnceLock::new(),
     };
     let mut audited = Audited { exchange, asked, id, received };
@@ -160,9 +161,8 @@ pub(crate) async fn handle(state: Arc<State>, request: Request<Body>) -> Respons
 /// What comes of the request in the time that it may take.
 async fn outcome(exchange: &mut Exchange, vouched: Option<Caller>, asked: &Asked, body: Body) -> Outcome<Response<Body>> {
     let limit = deadline::of(&exchange.query);
-    let large = aside::is_large(&body);
     // In a box: it has room for every kind of request, and each future around it would hold it twice and move it once more.
-    let work = AssertUnwindSafe(aside::run(large, Box::pin(dispatch(exchange, vouched, asked, body)))).catch_unwind();
+    let work = AssertUnwindSafe(aside::run(Box::pin(dispatch(exchange, vouched, asked, body)))).catch_unwind();
     // A watch sends its head at once; a log's head waits for the node agent, which has its own limit. A program in a Pod has as long as it
     // takes.
     let finished =
@@ -194,6 +194,7 @@ async fn dispatch(exchange: &mut Exchange, vouched: Option<Caller>, asked: &Aske
         exchange.impersonator = Some(std::mem::replace(&mut exchange.caller, Arc::new(other)));
     }
     exchange.reason = Some(authorization::authorize(exchange, target, verb, method, path).await?);
+    exchange.weigh(target, verb);
     let exchange = &*exchange;
     if let Some(resource) = asked.passed_on() {
         return proxy::proxy(exchange, resource, (method, uri), body).await;

@@ -25,7 +25,7 @@ use crate::{
     connections::Connection,
     decoded::DecodedObjects,
     discovery::Documents,
-    fairness::{Fairness, Place},
+    fairness::{Fairness, Place, Work},
     identifiers::Identifiers,
     metrics::Metrics,
     node_agents::NodeAgents,
@@ -108,6 +108,8 @@ pub(crate) struct Exchange {
     /// Where it comes from; None: from this process.
     pub(crate) peer: Option<SocketAddr>,
     pub(crate) connection: Option<Connection>,
+    /// Where what is stored makes it more work than its verb says.
+    pub(crate) heavy: Option<Work>,
     /// While it is worked on.
     pub(crate) seat: OnceLock<Place>,
 }

@@ -78,6 +78,7 @@ async fn bytes_are_those_of_the_present(place: &impl Place) {
         set(&*store, key, value).await;
     }
     assert_eq!(held(&*store), (3 * one + 3, [2 * one + 3, one]));
+    assert_eq!(["a/1", "a/2", "a/3"].map(|key| store.size(key)), [4, 1, 0]);
     store.commit(write(vec![delete("a/1", Expect::Anything), delete("b/1", Expect::Anything)])).await.unwrap();
     assert_eq!(held(&*store), (one, [one, 0]));
     drop(store);

@@ -35,6 +35,8 @@ pub trait Store: Send + Sync + 'static {
     async fn compact(&self, revision: Revision) -> Result<(), Error>;
     /// `directory` ends with a slash. Of a store that others write to as well, the answer may be a moment old.
     fn held(&self, directory: &str) -> Held;
+    /// Bytes of a key's value, as quickly and as old; 0 where there is none.
+    fn size(&self, key: &str) -> usize;
     /// What the store has counted, in the Prometheus text format.
     fn metrics(&self) -> String {
         String::new()

@@ -114,6 +114,10 @@ impl Memory {
         self.sizes.held(directory)
     }
 
+    pub(super) fn size(&self, key: &str) -> usize {
+        self.current.get(key).map_or(0, |stored| stored.entry.value.len())
+    }
+
     /// The newest revision, for the committer (which works also while the store closes).
     pub(super) fn newest(&self) -> Revision {
         self.revision

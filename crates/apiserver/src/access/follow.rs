@@ -136,6 +136,9 @@ mod tests {
         fn held(&self, directory: &str) -> Held {
             self.store.held(directory)
         }
+        fn size(&self, key: &str) -> usize {
+            self.store.size(key)
+        }
     }
 
     #[tokio::test]

@@ -87,9 +87,13 @@ impl Cluster {
         cluster
     }
 
-    /// Kills all controllers wherever they are and starts them anew.
-    pub fn restart_controllers(&mut self) {
+    /// Kills them wherever they are.
+    pub fn stop_controllers(&mut self) {
         self.controllers = JoinSet::new();
+    }
+
+    pub fn restart_controllers(&mut self) {
+        self.stop_controllers();
         // No delay between retries: the delays are tested in the pure crate.
         let options =
             piecework_controllers::Options { job_backoff_cap: Duration::ZERO, metrics: self.metrics.clone(), ..Default::default() };

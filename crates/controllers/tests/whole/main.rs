@@ -11,3 +11,4 @@ mod metrics;
 mod quota;
 mod scheduling;
 mod services;
+mod turns;

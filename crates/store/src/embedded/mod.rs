@@ -155,6 +155,10 @@ impl Store for EmbeddedStore {
         self.memory.read().held(directory)
     }
 
+    fn size(&self, key: &str) -> usize {
+        self.memory.read().size(key)
+    }
+
     fn metrics(&self) -> String {
         self.group_sizes.text()
     }

@@ -210,4 +210,8 @@ impl Store for EtcdStore {
     fn held(&self, directory: &str) -> Held {
         self.shared.memory.read().held(directory)
     }
+
+    fn size(&self, key: &str) -> usize {
+        self.shared.memory.read().size(key)
+    }
 }
