@@ -123,27 +123,30 @@ pub(crate) fn spawn(state: &Arc<State>) {
 impl DecodedObjects {
     /// The object of an entry.
     pub(crate) fn get(&self, kind: &Kind, entry: &Entry) -> Outcome<Arc<Decoded>> {
+        if let Some(known) = self.known(kind, entry) {
+            return Ok(known);
+        }
+        let decoded = Decoded::new(keys::decode(kind, entry)?, entry.value.len() + entry.key.len(), None);
+        self.keep((entry.mod_revision, entry.key.clone(), kind.group), &decoded);
+        Ok(decoded)
+    }
+
+    /// The same, if it need not be decoded.
+    pub(crate) fn known(&self, kind: &Kind, entry: &Entry) -> Option<Arc<Decoded>> {
         let id = (entry.mod_revision, entry.key.clone(), kind.group);
         let size = entry.value.len() + entry.key.len();
-        {
-            let mut kept = self.lock();
-            if let Some(known) = kept.newer.get(&id) {
-                return Ok(known.clone());
-            }
-            let known = match kept.older.remove(&id) {
-                Some(known) => Some(known),
-                None => kept.coming.get_mut(&place(&entry.value)).map(|coming| coming.arrive(entry.mod_revision, size, &entry.value)),
-            };
-            if let Some(decoded) = known {
-                let dropped = kept.insert(id, &decoded);
-                drop(kept);
-                drop(dropped);
-                return Ok(decoded);
-            }
+        let mut kept = self.lock();
+        if let Some(known) = kept.newer.get(&id) {
+            return Some(known.clone());
         }
-        let decoded = Decoded::new(keys::decode(kind, entry)?, size, None);
-        self.keep(id, &decoded);
-        Ok(decoded)
+        let decoded = match kept.older.remove(&id) {
+            Some(known) => known,
+            None => kept.coming.get_mut(&place(&entry.value))?.arrive(entry.mod_revision, size, &entry.value),
+        };
+        let dropped = kept.insert(id, &decoded);
+        drop(kept);
+        drop(dropped);
+        Some(decoded)
     }
 
     /// The state before a change, with the revision of the change: for watchers to whom the object is gone. `now` is when a Pod was deleted

@@ -3,7 +3,7 @@
 //!
 //! In: whose request it is, its body. Out: a seat, at once or in turn: users take turns, within a user's turns the programs, within a
 //! program's its connections. 429 with `Retry-After` where more wait than the limits name. Never: a seat for what lasts (logs, streams, a
-//! watch after its first list); a wait of a health check, or of the components in this process unless their object is large. Nodes have
+//! watch that has caught up); a wait of a health check, or of the components in this process unless their object is large. Nodes have
 //! seats of their own: a flood of work must not make them look lost. So have reads, which never wait for the disk or for a quota's turn,
 //! and whatever is large: lists, objects, collections to delete. Each of those keeps a processor busy. Who leaves too many answers unread
 //! gets no seat (`unsent`).
@@ -60,6 +60,7 @@ pub(crate) struct Fairness {
     large_lists: Seats,
     large_objects: Seats,
     large_deletions: Seats,
+    catching_up: Seats,
     writes: Seats,
     nodes: Seats,
     arrived: WaitingBodies,
@@ -85,6 +86,7 @@ impl Default for Fairness {
             large_lists: Seats::new(lists),
             large_objects: Seats::new(lists * LARGE_WRITES_PER_LIST),
             large_deletions: Seats::new(lists * LARGE_WRITES_PER_LIST),
+            catching_up: Seats::new(lists),
             writes: Seats::new(SEATS),
             nodes: Seats::new(SEATS),
             arrived: WaitingBodies::default(),
@@ -108,7 +110,7 @@ pub(crate) enum Work {
 
 /// Whose request it is: user, program, connection. Turns by connection alone would favour who opens many, as HTTP/1.1 clients do; by user
 /// alone, a `kubectl get` would wait behind a script with the same kubeconfig.
-type Flow = [u64; 3];
+pub(crate) type Flow = [u64; 3];
 
 fn flow(caller: &Identity, from: SocketAddr, headers: &HeaderMap) -> Flow {
     [sender(caller), name((from.ip(), headers.get(USER_AGENT))), from.port().into()]
@@ -201,6 +203,11 @@ impl Exchange {
         Ok(bytes)
     }
 
+    /// For a watch, whose past is as much work as a list: None in this process.
+    pub(crate) fn turns_to_catch_up(&self) -> Option<(Seats, Flow)> {
+        self.peer.map(|from| (self.state.fairness.catching_up.clone(), flow(&self.caller, from, &self.headers)))
+    }
+
     /// To be called with what the client is going to be sent, while the request has its seat.
     pub(crate) fn unsent(&self, chunks: Chunks) -> Chunks {
         match (self.seat.get().filter(|_| chunks.bytes() > CHUNK_BYTES), &self.connection) {
@@ -252,11 +259,18 @@ mod tests {
         query::Query,
         request::handle,
         state::Peer,
-        tests::{CONFIGMAPS, request, server},
+        tests::{CONFIGMAPS, request, server, version_of},
     };
 
     fn client(port: u16) -> SocketAddr {
         ([127, 0, 0, 1], port).into()
+    }
+
+    fn of_client(method: &str, path: &str, body: &str) -> http::Request<Body> {
+        let mut request = request(method, path, &[], body.to_owned());
+        request.extensions_mut().insert(Peer(client(1)));
+        request.extensions_mut().insert(Caller(Arc::new(Identity::new("admin", &["system:masters"]))));
+        request
     }
 
     fn all_of(seats: &Seats) -> Vec<Seat> {
@@ -335,13 +349,29 @@ mod tests {
         for (which, seats) in [("lists", large_lists), ("objects", large_objects), ("deletions", large_deletions)] {
             let _taken = all_of(seats);
             for (method, path, body, needed) in &rows {
-                let mut request = request(method, path, &[], body.to_string());
-                request.extensions_mut().insert(Peer(client(1)));
-                request.extensions_mut().insert(Caller(Arc::new(Identity::new("admin", &["system:masters"]))));
-                let code = handle(server.api.state.clone(), request).await.status();
+                let code = handle(server.api.state.clone(), of_client(method, path, body)).await.status();
                 assert!(if *needed == which { code == 429 } else { code.is_success() }, "{method} {path} without {which}: {code}");
             }
         }
+    }
+
+    #[tokio::test]
+    async fn a_long_past_is_read_in_turn_and_the_present_at_once() {
+        let server = server().await;
+        let large = |name| json!({"metadata": {"name": name}, "data": {"a": "x".repeat(LARGE_BYTES)}});
+        let version = version_of(&server.post(CONFIGMAPS, &large("past")).await.expect(201));
+        let taken = all_of(&server.api.state.fairness.catching_up);
+        let watch = async |after| {
+            let request = of_client("GET", &format!("{CONFIGMAPS}?watch=true&resourceVersion={after}"), "");
+            handle(server.api.state.clone(), request).await.into_body().into_data_stream()
+        };
+        let (mut behind, mut up_to_date) = (watch(version - 1).await, watch(version).await);
+        server.post(CONFIGMAPS, &large("present")).await.expect(201);
+        assert!(up_to_date.next().await.is_some());
+        tokio::time::pause();
+        assert!(tokio::time::timeout(SEAT_PATIENCE / 2, behind.next()).await.is_err());
+        drop(taken);
+        assert!(behind.next().await.is_some());
     }
 
     #[tokio::test]

@@ -1,4 +1,4 @@
-//! One object that a list has come to.
+//! One object that a list or a watch has come to.
 //!
 //! In: a store entry, and its object where a selector had to see that. Out: the object, or its JSON. Never: decodes what can be sent as it
 //! is stored; sends as it is stored what was there before this server began, and may lack defaults that this version has.
@@ -23,6 +23,16 @@ pub(crate) struct Found<'a> {
 }
 
 impl<'a> Found<'a> {
+    /// None: it has to be decoded before it can be sent.
+    pub(crate) fn as_stored(state: &'a State, kind: &'a Kind, entry: &'a Entry) -> Option<Self> {
+        Some(Found { state, kind, entry, decoded: None }).filter(Found::is_current)
+    }
+
+    fn is_current(&self) -> bool {
+        // Events are stored in one of their two forms, whichever they came in.
+        self.entry.mod_revision > self.state.began_at && self.kind.kind != "Event"
+    }
+
     /// None: the selectors do not want it.
     pub(crate) fn selected(state: &'a State, kind: &'a Kind, entry: &'a Entry, options: &ListOptions) -> Outcome<Option<Self>> {
         if options.selects_all() {
@@ -42,9 +52,7 @@ impl<'a> Found<'a> {
     /// Adds it in one line, without the line's end.
     pub(crate) fn write_json(self, out: &mut Vec<u8>) -> Outcome<()> {
         let (kind, entry, start) = (self.kind, self.entry, out.len());
-        // Events are stored in one of their two forms, whichever they came in.
-        let is_current = entry.mod_revision > self.state.began_at && kind.kind != "Event";
-        if is_current && keys::write_versioned(out, &entry.value, entry.mod_revision).is_some() {
+        if self.is_current() && keys::write_versioned(out, &entry.value, entry.mod_revision).is_some() {
             debug_assert!(
                 !entry.mod_revision.is_multiple_of(CHECKED_REVISIONS)
                     || serde_json::from_slice::<Value>(&out[start..]).ok() == keys::decode(kind, entry).ok(),

@@ -1,7 +1,8 @@
 //! Room for large answers that are made and not yet sent (ADR 0030).
 //!
 //! In: whose answer it is, and its chunks. Out: the same chunks, which count until the connection has let go of the last one; whether
-//! somebody may have another answer made. Never: a wait of one who holds none; ends a connection while nobody waits, however slow a client is.
+//! somebody may have another answer made. Never: a wait of one who holds none; the end of a connection while nobody waits, however slow
+//! its client is.
 
 use std::{
     collections::BTreeMap,

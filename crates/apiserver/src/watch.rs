@@ -12,14 +12,17 @@ use http::{HeaderMap, HeaderValue, Response, StatusCode, header};
 use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
 use piecework_api::status::Status;
+use piecework_fairness::Seats;
 use piecework_store::{Batch, Change, Error as StoreError, Revision, Watch};
 use piecework_streaming::{negotiation::messages, send_lines};
 use tokio::time::{Interval, MissedTickBehavior, Sleep};
 
 use crate::{
+    aside::{self, LARGE_BYTES},
     chunks::{CHUNK_BYTES, ChunkWriter, in_turn},
     connections::Connection,
     failure::{self, Outcome},
+    fairness::{Flow, SEAT_PATIENCE},
     keys, list,
     list_options::{self, ListOptions, Purpose, VersionMatch},
     negotiation::{self, Encoding, Shape},
@@ -77,6 +80,8 @@ pub(crate) async fn watch(exchange: &Exchange, path: &ResourcePath) -> Outcome<R
         left_behind: None,
         writer,
         seen: start.after,
+        past_until: current,
+        turns: exchange.turns_to_catch_up(),
         deadline: Box::pin(tokio::time::sleep(Duration::from_secs(seconds.min(MAX_WATCH_SECONDS)))),
         bookmarks: options.bookmarks.then_some(bookmarks),
         member: exchange.stop.is_some().then(|| exchange.state.watch_pacing.join()),
@@ -155,6 +160,9 @@ struct Events {
     writer: EventWriter,
     /// Newest revision that was sent or looked at.
     seen: Revision,
+    /// Changes up to this revision had happened when it began. Nobody else is about to need them, so they are decoded for it alone.
+    past_until: Revision,
+    turns: Option<(Seats, Flow)>,
     deadline: Pin<Box<Sleep>>,
     bookmarks: Option<Interval>,
     /// None for who reads in this process.
@@ -179,7 +187,7 @@ impl Events {
                 () = stopped(&mut self.stop) => return None,
                 batch = next_batch(&self.member, changes) => match batch {
                     None => return None,
-                    Some(batch) => self.take_all(batch),
+                    Some(batch) => self.take_in_turn(batch).await,
                 },
                 () = &mut self.deadline => {
                     if self.bookmarks.is_some() {
@@ -195,6 +203,7 @@ impl Events {
 
     /// Goes on from the store's history, if that reaches back so far: a client that was busy for a while need not list again.
     async fn resume(&mut self, otherwise: &Status) {
+        self.past_until = self.writer.store().revision().await.unwrap_or(self.past_until);
         match self.writer.store().watch(&self.prefix, self.seen).await {
             Ok(changes) => self.changes = Some(changes),
             Err(_) => self.pending.push_back(self.writer.error(otherwise)),
@@ -219,6 +228,18 @@ impl Events {
         while let Some(Ok(batch)) = self.changes.as_mut().filter(|changes| changes.is_live()).map(Watch::try_recv) {
             self.take_all(batch);
         }
+    }
+
+    /// Much of the past is worked on with a seat, which is not kept while the client reads.
+    async fn take_in_turn(&mut self, batch: Batch) {
+        let past = batch.iter().flat_map(|changes| changes.iter()).take_while(|change| change.revision <= self.past_until);
+        let bytes = past.filter_map(|change| change.entry.as_ref().or(change.previous.as_ref())).map(|entry| entry.value.len()).sum();
+        let _seat = match &self.turns {
+            // Rather without one than never: a seat that is handed to a watch which its connection does not poll stays taken.
+            Some((seats, flow)) if bytes >= LARGE_BYTES => tokio::time::timeout(SEAT_PATIENCE, seats.take(flow)).await.ok(),
+            _ => None,
+        };
+        aside::compute(bytes, || self.take_all(batch));
     }
 
     /// A batch, and on a socket what else has come by now: few large chunks cost less than many small ones. Who reads in this process gets
@@ -324,6 +345,8 @@ mod tests {
             left_behind: None,
             writer: EventWriter::new(state.clone(), kind, shape, Include::Metadata, ListOptions::default()),
             seen: 1,
+            past_until: 1,
+            turns: None,
             deadline: Box::pin(tokio::time::sleep(BOOKMARK_INTERVAL)),
             bookmarks: None,
             member: None,

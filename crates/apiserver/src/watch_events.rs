@@ -52,29 +52,44 @@ impl EventWriter {
 
     /// An object that existed when the watch began.
     pub(crate) fn added(&mut self, found: Found<'_>, out: &mut Vec<u8>) -> Outcome<()> {
-        if self.representation == Representation::Object && self.encoding != Encoding::Protobuf {
-            // As `Decoded::line`.
-            out.extend_from_slice(br#"{"type":"ADDED","object":"#);
-            found.write_json(out)?;
-            out.extend_from_slice(b"}\n");
-        } else {
-            out.extend_from_slice(&self.line("ADDED", &found.object()?));
+        if self.shows_json_objects() {
+            return write_line("ADDED", found, out);
         }
+        out.extend_from_slice(&self.line("ADDED", &found.object()?));
         Ok(())
+    }
+
+    fn shows_json_objects(&self) -> bool {
+        self.representation == Representation::Object && self.encoding != Encoding::Protobuf
     }
 
     /// The event of a change; empty when it does not concern this watcher.
     pub(crate) fn change(&mut self, change: &Change) -> Result<Bytes, Status> {
-        match self.event(change) {
-            Ok(Some((event, decoded))) if self.representation == Representation::Object => Ok(match self.encoding {
-                Encoding::Protobuf => protobuf::watch_event(event, &decoded.protobuf()).into(),
-                Encoding::Json | Encoding::Yaml => decoded.line(event),
-            }),
-            Ok(Some((event, decoded))) => Ok(self.line(event, &decoded.object).into()),
-            Ok(None) => Ok(Bytes::new()),
-            Err(Failure::Status(status)) => Err(*status),
-            Err(Failure::PageNotFound) => Err(Status::internal("watch")),
+        self.written(change).map_err(|failure| match failure {
+            Failure::Status(status) => *status,
+            Failure::PageNotFound => Status::internal("watch"),
+        })
+    }
+
+    fn written(&mut self, change: &Change) -> Outcome<Bytes> {
+        // Who wants everything needs no decoded object. Large ones are not kept so, nor are those of the past or of another server.
+        let entry = change.entry.as_ref().filter(|_| self.shows_json_objects() && self.options.selects_all());
+        if let Some(found) = entry.and_then(|entry| Found::as_stored(&self.state, self.kind, entry)) {
+            let event = if change.previous.is_some() { "MODIFIED" } else { "ADDED" };
+            if let Some(decoded) = self.state.decoded.known(self.kind, found.entry) {
+                return Ok(decoded.line(event));
+            }
+            let mut line = Vec::new();
+            return write_line(event, found, &mut line).map(|()| line.into());
         }
+        Ok(match self.event(change)? {
+            Some((event, decoded)) if self.shows_json_objects() => decoded.line(event),
+            Some((event, decoded)) if self.representation == Representation::Object => {
+                protobuf::watch_event(event, &decoded.protobuf()).into()
+            }
+            Some((event, decoded)) => self.line(event, &decoded.object).into(),
+            None => Bytes::new(),
+        })
     }
 
     fn event(&self, change: &Change) -> Outcome<Option<(&'static str, Arc<Decoded>)>> {
@@ -138,4 +153,12 @@ impl EventWriter {
         let object = serde_json::to_string(&keys::InOrder { object, versioned: true }).unwrap_or_default();
         format!("{{\"type\":\"{event}\",\"object\":{object}}}\n").into_bytes()
     }
+}
+
+/// As `Decoded::line`.
+fn write_line(event: &str, found: Found<'_>, out: &mut Vec<u8>) -> Outcome<()> {
+    [r#"{"type":""#, event, r#"","object":"#].iter().for_each(|part| out.extend_from_slice(part.as_bytes()));
+    found.write_json(out)?;
+    out.extend_from_slice(b"}\n");
+    Ok(())
 }

@@ -5,7 +5,10 @@ use piecework_store::{Expect, Op, Transaction};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::{access_wire::served, starting::started_again, *};
-use crate::{authentication::Caller, chunks::CHUNK_BYTES, connections::Connection, request::handle, state::Stop, unsent::UNSENT_BYTES};
+use crate::{
+    authentication::Caller, chunks::CHUNK_BYTES, connections::Connection, decoded::DECODED_OBJECT_BYTES, request::handle, state::Stop,
+    unsent::UNSENT_BYTES,
+};
 
 fn of_size(name: &str, bytes: usize) -> Value {
     json!({"metadata": {"name": name, "labels": {"a": "b"}}, "data": {"text": "x".repeat(bytes)}})
@@ -38,6 +41,17 @@ async fn a_long_list_has_the_same_objects_in_every_form() {
             let listed = list[field].as_array().unwrap().iter().map(|item| item.pointer(shown).unwrap());
             assert!(listed.eq(objects.iter().map(|object| object.pointer(part).unwrap())), "{query} {accept}");
         }
+    }
+}
+
+#[tokio::test]
+async fn objects_that_are_not_kept_decoded_are_told_like_others() {
+    let server = server().await;
+    let mut events = server.watch(&format!("{CONFIGMAPS}?watch=true")).await;
+    let added = server.post(CONFIGMAPS, &of_size("large", DECODED_OBJECT_BYTES)).await.expect(201);
+    let modified = server.merge(&format!("{CONFIGMAPS}/large"), &json!({"data": {"more": "x"}})).await.expect(200);
+    for (event, object) in [("ADDED", added), ("MODIFIED", modified)] {
+        assert!(events.next().await == Some(json!({"type": event, "object": object})), "{event}");
     }
 }
 

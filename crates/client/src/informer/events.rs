@@ -6,15 +6,18 @@
 //! last, which makes the program larger and its build longer.
 
 use std::io::ErrorKind;
+use std::ops::Range;
 use std::pin::Pin;
+use std::sync::LazyLock;
 
 use futures::{AsyncBufRead, AsyncBufReadExt};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::api::WatchParams;
 use kube::core::{Request, Status};
 use kube::{Api, Error, Resource};
+use memchr::memmem::Finder;
 use serde::Deserialize;
-use serde::de::{DeserializeOwned, Error as _};
+use serde::de::{DeserializeOwned, Error as _, IgnoredAny};
 use serde_json::value::RawValue;
 
 use crate::metadata_only::{Stored, Written};
@@ -48,6 +51,9 @@ impl Events {
     /// None: the watch has ended, perhaps in the middle of a line. An event `ERROR` is `Error::Api`.
     pub(super) async fn next<K: DeserializeOwned>(&mut self) -> Result<Option<Event<K>>, Error> {
         while self.read_line().await? {
+            if let Some(unread) = managed_fields(&self.line) {
+                self.line.replace_range(unread, "");
+            }
             match decode(self.line.trim_end()) {
                 // An empty line, or a last one that was cut off.
                 Err(Error::SerdeError(_)) if self.line.trim().is_empty() || !self.line.ends_with('\n') => {}
@@ -72,6 +78,21 @@ impl Events {
 fn is_cut_off(error: &(dyn std::error::Error + 'static)) -> bool {
     std::iter::successors(Some(error), |error| error.source())
         .any(|cause| cause.downcast_ref::<std::io::Error>().is_some_and(|cause| cause.kind() == ErrorKind::UnexpectedEof))
+}
+
+/// Where the object's own are, with the comma before them, if they can be found without reading it. No informer keeps them, and they take
+/// several times as long to decode as the rest of a Job.
+fn managed_fields(line: &str) -> Option<Range<usize>> {
+    // Neither can be inside of a string, where quotes are escaped.
+    static FIELD: LazyLock<Finder> = LazyLock::new(|| Finder::new(r#","managedFields":["#));
+    static SPEC: LazyLock<Finder> = LazyLock::new(|| Finder::new(r#""spec":"#));
+    // A template has metadata too.
+    let before_spec = &line.as_bytes()[..SPEC.find(line.as_bytes())?];
+    let start = FIELD.find(before_spec)?;
+    let list = start + FIELD.needle().len() - 1;
+    let mut values = serde_json::Deserializer::from_str(&line[list..]).into_iter::<IgnoredAny>();
+    values.next()?.ok()?;
+    Some(start..list + values.byte_offset())
 }
 
 fn decode<K: DeserializeOwned>(line: &str) -> Result<Event<K>, Error> {
@@ -142,6 +163,19 @@ mod tests {
         ];
         for (text, event) in rows {
             assert_eq!(events(text).next::<Value>().await.unwrap(), event, "{text}");
+        }
+    }
+
+    #[tokio::test]
+    async fn only_its_own_managed_fields_are_passed_over() {
+        let owners = json!([{"manager": "a]", "fieldsV1": {"f:spec": {"k:{\"name\":\"é\"}": {}}}}]);
+        let note = json!({"note": format!(r#","managedFields":{owners}"#)});
+        let spec = json!({"template": {"metadata": {"annotations": {}, "managedFields": owners}}});
+        let bare = json!({"metadata": {"annotations": note, "name": "j"}, "spec": spec});
+        let owned = json!({"metadata": {"annotations": note, "managedFields": owners, "name": "j"}, "spec": spec});
+        for sent in [&owned, &bare] {
+            let line = format!(r#"{{"type":"ADDED","object":{sent}}}"#);
+            assert_eq!(events(&line).next::<Value>().await.unwrap(), Some(Event::Put(bare.clone())), "{line}");
         }
     }
 
