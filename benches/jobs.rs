@@ -13,7 +13,7 @@ use support::Row;
 /// Measured in every round.
 const SHORT: [&[&str]; 3] = [&["job", "--completions=10000"], &["job", "--completions=10000", "--quota"], &["jobs", "--jobs=10000"]];
 /// Measured once: each takes minutes.
-const LONG: [&[&str]; 9] = [
+const LONG: [&[&str]; 12] = [
     &["job", "--completions=100000"],
     &["job", "--completions=1000000"],
     &["footprint", "--jobs=100000", "--nodes=1"],
@@ -24,6 +24,10 @@ const LONG: [&[&str]; 9] = [
     &["overload", "--store-limit=128Mi"],
     &["overload", "--requests=100"],
     &["overload", "--requests=250", "--http2"],
+    // What no seat and no limit of the store holds back.
+    &["overload", "--requests=250", "--http2", "--flood=reads", "--seconds=15"],
+    &["overload", "--requests=250", "--http2", "--flood=watches", "--seconds=15"],
+    &["overload", "--requests=1", "--clients=2", "--flood=large-pods", "--memory-limit=1Gi", "--seconds=30"],
 ];
 
 fn main() {

@@ -260,6 +260,12 @@ async fn start_apiserver(plan: &Plan, store: Arc<dyn Store>, address: SocketAddr
     let options = piecework_apiserver::Options { store, advertise: address.to_string(), kubelet_client, token_key: pki.token_key()? };
     let apiserver = ApiServer::new(options).await?;
     apiserver.limit_store(plan.store_limit);
+    if let Some(limit) = crate::memory_limit::of(plan.memory_limit) {
+        apiserver.limit_memory(limit);
+    }
+    if let Ok((files, _)) = nix::sys::resource::getrlimit(nix::sys::resource::Resource::RLIMIT_NOFILE) {
+        apiserver.limit_open_files(usize::try_from(files).unwrap_or(usize::MAX));
+    }
     if let Some(path) = &plan.audit_log {
         apiserver.audit(AuditLog::open(path)?);
     }

@@ -14,6 +14,7 @@ mod ephemeral;
 mod house;
 mod image;
 mod kubeconfig;
+mod memory_limit;
 mod node_options;
 mod plan;
 mod program_text;

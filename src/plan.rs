@@ -22,6 +22,8 @@ pub struct Plan {
     pub store: StorePlan,
     /// Bytes of objects from which on the store counts as full.
     pub store_limit: usize,
+    /// Bytes that the process may hold; None: a part of what there is.
+    pub memory_limit: Option<usize>,
     /// The image store.
     pub images: PathBuf,
     pub listen: SocketAddr,
@@ -57,6 +59,7 @@ impl Plan {
             state,
             store,
             store_limit: STORE_LIMIT_BYTES,
+            memory_limit: None,
             listen: (Ipv4Addr::LOCALHOST, 0).into(),
             agent: false,
             controllers: Some(controllers),

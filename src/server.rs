@@ -23,6 +23,7 @@ pub async fn main(options: ServerOptions) -> anyhow::Result<()> {
         state,
         store,
         store_limit: options.store.store_limit,
+        memory_limit: options.store.memory_limit,
         listen: options.listen,
         agent: !options.no_agent,
         controllers: (!options.no_controllers).then(|| piecework_controllers::Options {

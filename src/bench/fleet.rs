@@ -61,7 +61,8 @@ impl Fleet {
             let state = crate::data_directory::prepare(Some(directory.path().join(format!("state-{number}"))))?;
             let plan = Plan::short_lived(state, servers.store.plan(&keys)?, piecework_controllers::Options::default());
             // Without nodes it is the API server that is measured, and nobody else follows what is written.
-            let plan = Plan { controllers: plan.controllers.filter(|_| nodes > 0), store_limit: servers.store.store_limit, ..plan };
+            let (store_limit, memory_limit) = (servers.store.store_limit, servers.store.memory_limit);
+            let plan = Plan { controllers: plan.controllers.filter(|_| nodes > 0), store_limit, memory_limit, ..plan };
             houses.push(House::start(plan).await?);
         }
         // What simulated nodes keep is no part of what is measured, and a machine without a memory filesystem only measures more.

@@ -1,4 +1,4 @@
-//! Clients that create, or list, as fast as they can, and what others notice of it.
+//! Clients that create, read or watch as fast as they can, and what others notice of it.
 //!
 //! In: a fleet with nodes. Out: how long one request and one Job of somebody else take meanwhile, how many requests got through and how
 //! many were put off, memory. Never: a figure of a run in which a node was lost or an acknowledged object is missing: that is an
@@ -16,7 +16,7 @@ use hyper_util::{
 };
 use k8s_openapi::api::{
     batch::v1::Job,
-    core::v1::{ConfigMap, EnvVar, Namespace, Node},
+    core::v1::{ConfigMap, EnvVar, Namespace, Node, Volume},
 };
 use kube::{
     Api, Resource,
@@ -44,6 +44,8 @@ const LISTED: usize = 10_000;
 const PREPARED_AT_ONCE: usize = 32;
 /// Of a large Job.
 const VARIABLES: usize = 10_000;
+/// Of a large Pod.
+const VOLUMES: usize = 1000;
 
 #[derive(Debug, Clone, Copy, clap::ValueEnum)]
 pub enum Flood {
@@ -57,6 +59,12 @@ pub enum Flood {
     Lists,
     /// The same, and nobody reads the answers.
     UnreadLists,
+    /// One small object, again and again.
+    Reads,
+    /// Watches of all Jobs, with a selector.
+    Watches,
+    /// New Jobs of 500 Pods that no node takes, each with 1,000 volumes.
+    LargePods,
 }
 
 /// What became of the requests of one client, or of all.
@@ -92,8 +100,11 @@ pub async fn run(fleet: &Fleet, options: &OverloadOptions) -> anyhow::Result<Vec
                 Flood::ConfigMaps => flood.spawn(create(Api::namespaced(client, NAMESPACE), config_map(""), name, end)),
                 Flood::Jobs => flood.spawn(create(Api::namespaced(client, NAMESPACE), job("", 1, 1, "NonIndexed")?, name, end)),
                 Flood::LargeJobs => flood.spawn(create(Api::namespaced(client, NAMESPACE), large_job()?, name, end)),
-                Flood::Lists => flood.spawn(list(client, end)),
+                Flood::Lists => flood.spawn(read(client, ConfigMap::url_path(&(), Some(NAMESPACE)), end)),
                 Flood::UnreadLists => flood.spawn(list_without_reading(client, end)),
+                Flood::Reads => flood.spawn(read(client, format!("{}/{NAMESPACE}", Namespace::url_path(&(), None)), end)),
+                Flood::Watches => flood.spawn(watch(client, end)),
+                Flood::LargePods => flood.spawn(create(Api::namespaced(client, NAMESPACE), job_of_large_pods()?, name, end)),
             };
         }
     }
@@ -110,6 +121,9 @@ pub async fn run(fleet: &Fleet, options: &OverloadOptions) -> anyhow::Result<Vec
         Flood::LargeJobs => (created(Api::<Job>::namespaced(own, NAMESPACE)).await?, "large Jobs"),
         Flood::Lists => (done, "large lists"),
         Flood::UnreadLists => (done, "large lists that they do not read"),
+        Flood::Reads => (done, "small objects"),
+        Flood::Watches => (done, "watches"),
+        Flood::LargePods => (created(Api::<Job>::namespaced(own, NAMESPACE)).await?, "Jobs of 500 large Pods"),
     };
     ensure!(there >= done, "{done} objects were acknowledged, {there} are there");
     let OverloadOptions { clients, requests, seconds, servers, .. } = options;
@@ -166,6 +180,14 @@ fn large_job() -> anyhow::Result<Job> {
     Ok(large)
 }
 
+fn job_of_large_pods() -> anyhow::Result<Job> {
+    let mut large = job("", 500, 500, "NonIndexed")?;
+    let pod = large.spec.as_mut().and_then(|spec| spec.template.spec.as_mut()).context("a Job without a template")?;
+    pod.node_selector = Some(BTreeMap::from([("nowhere".to_owned(), String::new())]));
+    pod.volumes = Some((0..VOLUMES).map(|number| Volume { name: format!("v{number}"), ..Volume::default() }).collect());
+    Ok(large)
+}
+
 /// The namespace, and what is to be listed in it.
 async fn prepare(client: kube::Client, flood: Flood) -> kube::Result<()> {
     let (mut namespace, new) = (Namespace::default(), PostParams::default());
@@ -196,10 +218,10 @@ async fn created<K: Resource + Clone + Debug + DeserializeOwned>(objects: Api<K>
 }
 
 /// Throws the answers away as they come: the memory that is measured is the server's.
-async fn list(client: kube::Client, end: Instant) -> anyhow::Result<Answers> {
+async fn read(client: kube::Client, path: String, end: Instant) -> anyhow::Result<Answers> {
     let mut answers = Answers::default();
     while Instant::now() < end {
-        let request = http::Request::get(ConfigMap::url_path(&(), Some(NAMESPACE))).body(Vec::new())?;
+        let request = http::Request::get(&path).body(Vec::new())?;
         match client.request_stream(request).await {
             Ok(answer) => {
                 futures::io::copy_buf(answer, &mut futures::io::sink()).await?;
@@ -223,6 +245,25 @@ async fn list_without_reading(client: kube::Client, end: Instant) -> anyhow::Res
             Ok(answer) => answers.count(answer.map(|answer| unread.push(answer)))?,
         }
     }
+}
+
+/// One watch until the end, which is asked for again while it is refused.
+async fn watch(client: kube::Client, end: Instant) -> anyhow::Result<Answers> {
+    let mut answers = Answers::default();
+    let path = format!("{}?watch=1&labelSelector=never", Job::url_path(&(), None));
+    let watching = async {
+        loop {
+            match client.request_stream(http::Request::get(&path).body(Vec::new())?).await {
+                Ok(events) => {
+                    answers.done += 1;
+                    futures::io::copy_buf(events, &mut futures::io::sink()).await?;
+                }
+                refused => answers.count(refused)?,
+            }
+        }
+    };
+    let ended: Result<anyhow::Result<()>, _> = tokio::time::timeout_at(end, watching).await;
+    ended.unwrap_or(Ok(())).map(|()| answers)
 }
 
 /// Reads the nodes again and again; all of them have to stay ready.
@@ -250,7 +291,7 @@ async fn work(jobs: Api<Job>, end: Instant) -> anyhow::Result<Vec<f64>> {
         let begun = Instant::now();
         let created = match jobs.create(&PostParams::default(), &job(&format!("other-{}", times.len()), 1, 1, "NonIndexed")?).await {
             // Under a low limit these Jobs themselves soon count among what has filled the store.
-            Err(kube::Error::Api(status)) if status.code == 429 && status.message.contains("--store-limit") => break,
+            Err(kube::Error::Api(status)) if status.code == 429 && status.message.ends_with("-limit") => break,
             created => created?,
         };
         wait_complete(&jobs, created.metadata.resource_version.unwrap_or_default(), 1).await?;

@@ -17,6 +17,9 @@ pub struct StoreOptions {
     /// Size of all objects, such as 512Mi or 4Gi, from which on new ones are refused. They lie in the server's memory.
     #[arg(long, value_name = "QUANTITY", default_value_t = STORE_LIMIT_BYTES, value_parser = parse_limit)]
     pub store_limit: usize,
+    /// Memory of the server from which on new objects are refused [default: half of the machine's, or of its cgroup's].
+    #[arg(long, value_name = "QUANTITY", value_parser = parse_limit)]
+    pub memory_limit: Option<usize>,
     #[command(flatten)]
     pub etcd: EtcdFlags,
 }

@@ -1,5 +1,8 @@
 //! How much the store may hold. All objects lie in memory: without a limit, clients that create and never delete end the server.
 //!
+//! Two limits count: one of stored bytes, and one of the memory that the process holds, with its controllers and its node. The one does
+//! not tell the other: a volume of 30 bytes takes 3,300 in a Pod that is decoded (ADR 0031).
+//!
 //! In: who writes, and whether that makes an object or makes one larger. Out: leave, or 429 with `Retry-After`. Never: a refusal of what
 //! makes room (deletions, finalizers that go), or of what controllers and nodes report about work that was accepted.
 //!
@@ -26,8 +29,17 @@ pub const MODEST_PARTS: usize = 64;
 /// Bytes by which an object grows that is suspended, cordoned or given a time to live, with room to spare: such changes make room.
 pub const SMALL_GROWTH_BYTES: usize = 1024;
 
+/// An object may take so many times its stored bytes in memory; reckoned with where the question is who has filled that.
+pub const DECODED_TIMES_STORED: usize = 128;
 /// What the names of the components in the server's process begin with.
 const COMPONENTS: &str = "system:piecework:";
+
+/// How much memory the process may hold. It has a reserve on top, as the store's limit has.
+pub struct MemoryLimit {
+    pub bytes: usize,
+    /// Bytes that it holds now; asked for every write that takes room.
+    pub held: Box<dyn Fn() -> usize + Send + Sync>,
+}
 
 /// How a write takes room.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -40,15 +52,21 @@ pub(crate) enum Growth {
 /// 429 when the store is too full for this write of the object under `key`.
 pub(crate) fn check(state: &State, by: &Identity, key: &str, growth: Growth) -> Outcome<()> {
     let (held, limit) = (state.store.held(key.trim_end_matches(|letter| letter != '/')), limit(state));
-    if allows(held, limit, by, growth) {
+    let advice = "delete what is not needed any more, or start the server with a higher";
+    let refusal = |message: String| Err(Status::too_many_requests(message, FULL_RETRY_SECONDS).into());
+    if !allows(held, limit, by, growth) {
+        let Held { all, in_directory } = held;
+        return refusal(format!(
+            "the store is full: its objects take {all} bytes ({in_directory} those of this kind and namespace), and the limit is {limit}; \
+             {advice} --store-limit"
+        ));
+    }
+    let Some(memory) = state.memory_limit.get() else { return Ok(()) };
+    let (all, limit) = ((memory.held)(), memory.bytes);
+    if allows(Held { all, in_directory: held.in_directory.saturating_mul(DECODED_TIMES_STORED) }, limit, by, growth) {
         return Ok(());
     }
-    let message = format!(
-        "the store is full: its objects take {} bytes ({} those of this kind and namespace), and the limit is {limit}; delete what is not \
-         needed any more, or start the server with a higher --store-limit",
-        held.all, held.in_directory
-    );
-    Err(Status::too_many_requests(message, FULL_RETRY_SECONDS).into())
+    refusal(format!("the server's memory is full: it holds {all} bytes, and the limit is {limit}; {advice} --memory-limit"))
 }
 
 fn allows(held: Held, limit: usize, by: &Identity, growth: Growth) -> bool {
@@ -72,15 +90,25 @@ fn limit(state: &State) -> usize {
     state.store_limit.get().copied().unwrap_or(STORE_LIMIT_BYTES)
 }
 
-/// Both numbers, in the Prometheus text format.
+/// What is held and its limits, in the Prometheus text format.
 pub(crate) fn metrics(state: &State) -> String {
     let gauge = |name: &str, help: &str, bytes: usize| format!("# HELP {name} {help}\n# TYPE {name} gauge\n{name} {bytes}\n");
+    let memory = state.memory_limit.get().map(|memory| {
+        gauge("piecework_memory_bytes", "What the process holds, without files.", (memory.held)())
+            + &gauge("piecework_memory_limit_bytes", "From where on the memory counts as full.", memory.bytes)
+    });
     gauge("piecework_store_bytes", "What the present objects take.", state.store.held("").all)
         + &gauge("piecework_store_limit_bytes", "From where on the store counts as full.", limit(state))
+        + &memory.unwrap_or_default()
 }
 
 #[cfg(test)]
 mod tests {
+    use std::sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering},
+    };
+
     use piecework_json::json;
 
     use super::*;
@@ -125,5 +153,22 @@ mod tests {
         server.merge(&small, &data(100)).await.expect(200);
         server.delete(&large, None).await.expect(200);
         server.post(CONFIGMAPS, &configmap("new", json!({}))).await.expect(201);
+    }
+
+    #[tokio::test]
+    async fn so_does_a_full_memory() {
+        const LIMIT: usize = 1 << 20;
+        let (server, held) = (server().await, Arc::new(AtomicUsize::new(0)));
+        server.post(CONFIGMAPS, &configmap("old", json!({}))).await.expect(201);
+        let shared = Arc::clone(&held);
+        server.api.limit_memory(MemoryLimit { bytes: LIMIT, held: Box::new(move || shared.load(Ordering::Relaxed)) });
+        // (bytes held, the answers to a kind of which there are some and to one of which there is none)
+        for (bytes, codes) in [(2 * LIMIT, [429, 429]), (LIMIT, [429, 201]), (LIMIT - 1, [201, 201])] {
+            held.store(bytes, Ordering::Relaxed);
+            let answer = server.post(CONFIGMAPS, &configmap("new", json!({}))).await.expect(codes[0]);
+            assert!(answer["message"].as_str().is_none_or(|message| message.ends_with("--memory-limit")), "{answer}");
+            server.post(JOBS, &job(&format!("at-{bytes}"))).await.expect(codes[1]);
+            assert!(server.get("/metrics").await.text.contains(&format!("\npiecework_memory_bytes {bytes}\n")));
+        }
     }
 }

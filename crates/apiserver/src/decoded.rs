@@ -15,7 +15,7 @@ use piecework_api::{events, kinds::Kind, meta, protobuf};
 use piecework_json::Value;
 use piecework_store::{Change, Entry, Revision};
 
-use crate::{deletion, failure::Outcome, keys, state::State};
+use crate::{aside, deletion, failure::Outcome, keys, state::State};
 
 /// Most stored bytes whose decoded objects are kept; decoded they take several times as much. Room for the Pods of a large Job between
 /// two of their writes.
@@ -126,7 +126,9 @@ impl DecodedObjects {
         if let Some(known) = self.known(kind, entry) {
             return Ok(known);
         }
-        let decoded = Decoded::new(keys::decode(kind, entry)?, entry.value.len() + entry.key.len(), None);
+        // Requests that are small themselves come here too: a token, and each use of it, needs its Pod.
+        let object = aside::compute(entry.value.len(), || keys::decode(kind, entry))?;
+        let decoded = Decoded::new(object, entry.value.len() + entry.key.len(), None);
         self.keep((entry.mod_revision, entry.key.clone(), kind.group), &decoded);
         Ok(decoded)
     }

@@ -27,6 +27,7 @@ use crate::{
     authentication::Identity,
     body,
     chunks::{CHUNK_BYTES, Chunks, in_turn},
+    connections::Holder,
     failure::{Failure, Outcome},
     keys,
     path::Target,
@@ -113,7 +114,11 @@ pub(crate) enum Work {
 pub(crate) type Flow = [u64; 3];
 
 fn flow(caller: &Identity, from: SocketAddr, headers: &HeaderMap) -> Flow {
-    [sender(caller), name((from.ip(), headers.get(USER_AGENT))), from.port().into()]
+    [sender(caller), program(from, headers), from.port().into()]
+}
+
+fn program(from: SocketAddr, headers: &HeaderMap) -> u64 {
+    name((from.ip(), headers.get(USER_AGENT)))
 }
 
 fn full() -> Failure {
@@ -159,13 +164,15 @@ impl Fairness {
 }
 
 impl Exchange {
+    /// Whose it is.
+    pub(crate) fn holder(&self) -> Holder {
+        [sender(&self.caller), self.peer.map_or(0, |from| program(from, &self.headers))]
+    }
+
     /// To be called once a request is allowed: notes whose connection it is, and whether it is about something large.
     pub(crate) fn weigh(&mut self, target: &Target, verb: Verb) {
-        if let (Some(connection), Some(from)) = (&self.connection, self.peer) {
-            connection.is_used_by(|| {
-                let [user, program, _] = flow(&self.caller, from, &self.headers);
-                [user, program]
-            });
+        if let Some(connection) = &self.connection {
+            connection.is_used_by(|| self.holder());
         }
         let Target::Resource(path) = target else { return };
         let (store, key) = (&self.state.store, |name| keys::object(path.kind, path.namespace.as_deref(), name));

@@ -34,7 +34,11 @@ impl InProcess {
         if let Some(caller) = self.caller.clone() {
             request.extensions_mut().insert(caller);
         }
-        request::handle(self.state.clone(), request)
+        let InProcess { state, caller } = self.clone();
+        async move {
+            state.intake.in_process(caller.as_ref().map(|caller| &*caller.0), request.uri().path()).await;
+            request::handle(state, request).await
+        }
     }
 }
 

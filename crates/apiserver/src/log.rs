@@ -13,7 +13,7 @@ use piecework_json::Value;
 
 use crate::{
     failure::{Failure, Outcome},
-    get,
+    get, long_running,
     node_agents::node_of,
     query::Query,
     respond,
@@ -31,6 +31,11 @@ struct LogOptions {
 }
 
 pub(crate) async fn log(exchange: &Exchange, kind: &Kind, namespace: &str, name: &str) -> Outcome<Response<Body>> {
+    let stream = exchange.open_stream()?;
+    Ok(long_running::while_answered(stream, of_agent(exchange, kind, namespace, name).await?))
+}
+
+async fn of_agent(exchange: &Exchange, kind: &Kind, namespace: &str, name: &str) -> Outcome<Response<Body>> {
     let options = options(&exchange.query, name)?;
     let stored = get::stored(&exchange.state, kind, Some(namespace), name).await?;
     let pod = &stored.object;

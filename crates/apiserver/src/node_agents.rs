@@ -31,6 +31,8 @@ use crate::{
 pub const NODE_CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a node agent may take to begin its answer.
 pub const NODE_ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
+/// Connections to one node agent that are kept for later calls.
+pub const IDLE_NODE_CONNECTIONS: usize = 32;
 /// Most bytes of a node agent's error text that are passed on.
 const MAX_ERROR_BYTES: usize = 8 * 1024;
 /// Port of a node agent that publishes none (API reference, NodeDaemonEndpoints).
@@ -56,7 +58,7 @@ impl NodeAgents {
         let mut tls = tls;
         tls.alpn_protocols.clear();
         let https = HttpsConnectorBuilder::new().with_tls_config(tls).https_only().enable_http1().wrap_connector(connector);
-        NodeAgents { client: Client::builder(TokioExecutor::new()).build(https) }
+        NodeAgents { client: Client::builder(TokioExecutor::new()).pool_max_idle_per_host(IDLE_NODE_CONNECTIONS).build(https) }
     }
 
     /// Streams `path` (with query) of the node's agent.

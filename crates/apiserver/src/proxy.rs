@@ -25,6 +25,7 @@ use crate::{
     failure::{Failure, Outcome},
     get,
     log::quote,
+    long_running::{Open, while_answered},
     node_agents::node_of,
     path::{self, ResourcePath},
     state::{Exchange, State, stopped},
@@ -83,9 +84,9 @@ pub(crate) async fn proxy(exchange: &Exchange, path: &ResourcePath, (method, uri
     }
     let place = Place::parse(path.kind, path.name.as_deref().unwrap_or_default())?;
     let asked = format!("{}{query}", if below.is_empty() { "/" } else { below });
-    let state = &exchange.state;
+    let (state, stream) = (&exchange.state, exchange.open_stream()?);
     if path.kind.kind == "Node" {
-        return agent(exchange, path.kind, &place, method, &asked).await;
+        return Ok(while_answered(stream, agent(exchange, path.kind, &place, method, &asked).await?));
     }
     let namespace = path.namespace.as_deref().unwrap_or_default();
     let (pod, port) = match path.kind.kind {
@@ -116,7 +117,7 @@ pub(crate) async fn proxy(exchange: &Exchange, path: &ResourcePath, (method, uri
         answer = sender.send_request(request) => answer,
     };
     match answer {
-        Ok(answer) => Ok(answered(exchange, answer, above, &address)),
+        Ok(answer) => Ok(answered(exchange, (answer, stream), above, &address)),
         Err(error) => {
             let why = words(refusal).await.unwrap_or_else(|| with_causes(&error));
             Err(unreachable(&address, &why))
@@ -232,12 +233,17 @@ fn passed(request: &mut request::Builder, exchange: &Exchange, address: &str, up
 }
 
 /// The answer as the client gets it; a connection that changes its protocol is joined to the client's.
-fn answered(exchange: &Exchange, mut answer: Response<hyper::body::Incoming>, above: &str, address: &str) -> Response<Body> {
+fn answered(
+    exchange: &Exchange,
+    (mut answer, stream): (Response<hyper::body::Incoming>, Option<Arc<Open>>),
+    above: &str,
+    address: &str,
+) -> Response<Body> {
     let switches = answer.status() == StatusCode::SWITCHING_PROTOCOLS;
     if let (true, Some(client)) = (switches, exchange.upgrade.clone()) {
         let pod = hyper::upgrade::on(&mut answer);
         let framed = exchange.headers.contains_key(header::SEC_WEBSOCKET_KEY);
-        tokio::spawn(streams::join(client, pod, framed, exchange.stop.clone()));
+        tokio::spawn(streams::join(client, pod, framed, exchange.stop.clone(), stream.clone()));
     }
     let (mut parts, body) = answer.into_parts();
     if !switches {
@@ -247,7 +253,7 @@ fn answered(exchange: &Exchange, mut answer: Response<hyper::body::Incoming>, ab
     OF_THE_ORIGIN.iter().for_each(|name| drop(parts.headers.remove(*name)));
     lead_back(&mut parts.headers, above, address);
     keep_cookies(&mut parts.headers, above);
-    Response::from_parts(parts, exchange.until_stopped(Body::new(body)))
+    while_answered(stream, Response::from_parts(parts, exchange.until_stopped(Body::new(body))))
 }
 
 /// What one Pod has a browser remember is not for another one.

@@ -24,6 +24,7 @@ use tokio_rustls::TlsAcceptor;
 use crate::{
     authentication::{self, Caller},
     connections::{Connection, Connections},
+    intake::Intake,
     keepalive,
     refusal_pacing::Refusals,
     request,
@@ -41,7 +42,10 @@ pub const MAX_HEADER_BYTES: usize = 64 * 1024;
 pub const MAX_CONCURRENT_STREAMS: u32 = 250;
 /// Most connections that may stay. For each further one, one of whoever has most is asked to leave.
 pub const MAX_CONNECTIONS: usize = 10_000;
-/// Connections that are finishing their requests after they were asked to leave; beyond them new ones wait in the kernel's queue.
+/// Fewer where the process may not open so many files for each: the others are for streams, containers and the store.
+pub const OPEN_FILES_PER_CONNECTION: usize = 3;
+/// Connections that are finishing their requests after they were asked to leave, and at most half as many as may stay; beyond them new ones
+/// wait in the kernel's queue.
 pub const LEAVING_CONNECTIONS: usize = 1000;
 /// Pause after a failed accept (out of file descriptors).
 pub const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(50);
@@ -59,6 +63,7 @@ pub(crate) async fn serve(
     tls.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
     let acceptor = TlsAcceptor::from(Arc::new(tls));
     let (stop, stopping) = watch::channel(false);
+    let (intake, leaving) = (Intake::new(), LEAVING_CONNECTIONS.min(most_connections.div_ceil(2)));
     let (mut tasks, mut connections) = (JoinSet::new(), Connections::default());
     loop {
         tokio::select! {
@@ -66,10 +71,10 @@ pub(crate) async fn serve(
             () = turned_true(&mut shutdown) => break,
             // One that has panicked stays in the table until it is displaced.
             Some(ended) = tasks.join_next() => ended.into_iter().for_each(|number| connections.remove(number)),
-            accepted = listener.accept(), if tasks.len() < most_connections + LEAVING_CONNECTIONS => match accepted {
+            accepted = listener.accept(), if tasks.len() < most_connections + leaving => match accepted {
                 Ok((stream, peer)) => {
                     let (number, own) = connections.add(peer.ip(), most_connections);
-                    let served = connection(state.clone(), acceptor.clone(), (stream, Peer(peer), own), stopping.clone());
+                    let served = connection(state.clone(), (acceptor.clone(), intake.clone()), (stream, Peer(peer), own), stopping.clone());
                     tasks.spawn(served.map(move |()| number));
                 }
                 Err(error) => {
@@ -90,18 +95,24 @@ pub(crate) async fn serve(
 
 async fn connection(
     state: Arc<State>,
-    acceptor: TlsAcceptor,
+    (acceptor, intake): (TlsAcceptor, Intake),
     (stream, peer, own): (TcpStream, Peer, Connection),
     mut stopping: watch::Receiver<bool>,
 ) {
     // Events of a watch are small and must not wait for each other.
     let _ = stream.set_nodelay(true);
     let _ = keepalive::of_client(&stream);
+    let handshake = async {
+        // Its turn is for when there is something to work on.
+        stream.readable().await?;
+        intake.handshake(peer.0).await;
+        acceptor.accept(stream).await
+    };
     let handshake = tokio::select! {
         biased;
         () = turned_true(&mut stopping) => return,
         () = own.displaced() => return,
-        handshake = tokio::time::timeout(HANDSHAKE_TIMEOUT, acceptor.accept(stream)) => handshake,
+        handshake = tokio::time::timeout(HANDSHAKE_TIMEOUT, handshake) => handshake,
     };
     let stream = match handshake {
         Ok(Ok(stream)) => stream,
@@ -118,12 +129,15 @@ async fn connection(
     let stop = Stop(stopping.clone());
     let refusals = Arc::new(Refusals::default());
     let of_requests = own.clone();
-    let service = service_fn(move |mut request: Request<Incoming>| {
-        request.extensions_mut().insert(of_requests.clone());
+    let service = service_fn(move |request: Request<Incoming>| {
+        let (intake, own) = (intake.clone(), of_requests.clone());
         let (state, caller, mut stop, refusals) = (state.clone(), caller.clone(), stop.clone(), refusals.clone());
         async move {
             let came = Instant::now();
             let mut request = request.map(Body::new);
+            let certified = caller.as_ref().map(|caller| &*caller.0);
+            intake.request(certified, peer.0, request.headers(), &own).await;
+            request.extensions_mut().insert(own);
             if let Some(caller) = caller {
                 request.extensions_mut().insert(caller);
             }

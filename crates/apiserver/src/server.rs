@@ -16,6 +16,7 @@ use crate::{
     audit::AuditLog,
     authentication::{Caller, Identity},
     bootstrap,
+    capacity::MemoryLimit,
     clock::{self, Clock},
     decoded::{self, DecodedObjects},
     default_objects,
@@ -24,6 +25,7 @@ use crate::{
     fairness::Fairness,
     identifiers::Identifiers,
     in_process::InProcess,
+    intake::Intake,
     metrics::Metrics,
     node_agents::NodeAgents,
     options::Options,
@@ -82,9 +84,13 @@ impl ApiServer {
             static_tokens: OnceLock::new(),
             tolerations: OnceLock::new(),
             store_limit: OnceLock::new(),
+            memory_limit: OnceLock::new(),
+            open_files: OnceLock::new(),
             node_agents: NodeAgents::new(options.kubelet_client),
             fairness: Fairness::default(),
-            watch_pacing: Arc::default(),
+            intake: Intake::new(),
+            watches: Arc::default(),
+            streams: Arc::default(),
             quota_turns: Turns::default(),
             service_turn: tokio::sync::Mutex::default(),
             root_ca: OnceLock::new(),
@@ -123,6 +129,16 @@ impl ApiServer {
         let _ = self.state.store_limit.set(bytes);
     }
 
+    /// The store also counts as full while this process holds too much memory. The first one given stays.
+    pub fn limit_memory(&self, limit: MemoryLimit) {
+        let _ = self.state.memory_limit.set(limit);
+    }
+
+    /// Clients get only a part of the files that this process may open. The first one given stays.
+    pub fn limit_open_files(&self, files: usize) {
+        let _ = self.state.open_files.set(files);
+    }
+
     /// Knows the bearers of these tokens from now on. The first ones given stay.
     pub fn accept_tokens(&self, tokens: StaticTokens) {
         let _ = self.state.static_tokens.set(tokens);
@@ -159,7 +175,8 @@ impl ApiServer {
     /// # Errors
     /// When the listener cannot be used any more.
     pub async fn serve(&self, listener: TcpListener, tls: rustls::ServerConfig, shutdown: watch::Receiver<bool>) -> io::Result<()> {
-        serve::serve(self.state.clone(), listener, tls, shutdown, serve::MAX_CONNECTIONS).await
+        let most_connections = self.state.open_files_for(serve::MAX_CONNECTIONS, serve::OPEN_FILES_PER_CONNECTION);
+        serve::serve(self.state.clone(), listener, tls, shutdown, most_connections).await
     }
 
     /// Deletes Events older than their time to live as of `now`. Out: how many. For tests; the server does this by itself.

@@ -21,18 +21,20 @@ use crate::{
     admission::{NodeLossTolerations, quota_turns::Turns},
     audit::AuditLog,
     authentication::Identity,
+    capacity::MemoryLimit,
     clock::Clock,
     connections::Connection,
     decoded::DecodedObjects,
     discovery::Documents,
     fairness::{Fairness, Place, Work},
     identifiers::Identifiers,
+    intake::Intake,
+    long_running::LongRunning,
     metrics::Metrics,
     node_agents::NodeAgents,
     pki::TokenKey,
     query::Query,
     static_tokens::StaticTokens,
-    watch_pacing::WatchPacing,
 };
 
 /// Writes metrics of other parts of this process in the Prometheus text format; called for every request of `/metrics`.
@@ -62,9 +64,16 @@ pub(crate) struct State {
     pub(crate) tolerations: OnceLock<NodeLossTolerations>,
     /// In bytes. Set once, where it is not the default.
     pub(crate) store_limit: OnceLock<usize>,
+    /// Set once, where there is one.
+    pub(crate) memory_limit: OnceLock<MemoryLimit>,
+    /// How many files the process may open. Set once, where that is known.
+    pub(crate) open_files: OnceLock<usize>,
     pub(crate) node_agents: NodeAgents,
     pub(crate) fairness: Fairness,
-    pub(crate) watch_pacing: Arc<WatchPacing>,
+    /// Of requests of this process; each listener has its own.
+    pub(crate) intake: Intake,
+    pub(crate) watches: Arc<LongRunning>,
+    pub(crate) streams: Arc<LongRunning>,
     pub(crate) quota_turns: Turns,
     /// Who creates a Service now.
     pub(crate) service_turn: tokio::sync::Mutex<()>,
@@ -75,6 +84,11 @@ pub(crate) struct State {
 impl State {
     pub(crate) fn now(&self) -> Timestamp {
         (self.clock)()
+    }
+
+    /// `most`, or fewer if the process may not open `each` files for every one.
+    pub(crate) fn open_files_for(&self, most: usize, each: usize) -> usize {
+        self.open_files.get().map_or(most, |files| (files / each).clamp(1, most))
     }
 
     /// Now, as objects carry times.

@@ -3,7 +3,7 @@
 //! In: an upgrade request that was authorized. Out: `101` and the client's connection joined to the node agent's, or a Status before that.
 //! Never: looks at the bytes; an upgrade that the agent has not agreed to.
 
-use std::{io, time::Duration};
+use std::{io, sync::Arc, time::Duration};
 
 use axum::body::Body;
 use futures::future::try_join;
@@ -25,6 +25,7 @@ use crate::{
     failure::Outcome,
     get,
     log::{container, quote},
+    long_running::Open,
     node_agents::node_of,
     query::Query,
     respond,
@@ -60,6 +61,7 @@ pub(crate) async fn connect(exchange: &Exchange, kind: &Kind, namespace: &str, n
     let Some(client) = exchange.upgrade.clone() else {
         return Err(Status::bad_request("this connection cannot be upgraded: use HTTP/1.1").into());
     };
+    let stream = exchange.open_stream()?;
     let node = node_of(&exchange.state, pod).await?;
     let node = node.ok_or_else(|| Status::bad_request(format!("pod {name} does not have a host assigned")))?;
     let node = &node.object;
@@ -71,12 +73,12 @@ pub(crate) async fn connect(exchange: &Exchange, kind: &Kind, namespace: &str, n
     *response.headers_mut() = passed(agreed.headers());
     let agent = hyper::upgrade::on(&mut agreed);
     let framed = exchange.headers.contains_key(header::SEC_WEBSOCKET_KEY);
-    tokio::spawn(join(client, agent, framed, exchange.stop.clone()));
+    tokio::spawn(join(client, agent, framed, exchange.stop.clone(), stream));
     Ok(response)
 }
 
 /// Passes bytes until both sides have ended, one of them breaks, or the server stops. `framed`: they are a WebSocket's.
-pub(crate) async fn join(client: OnUpgrade, agent: OnUpgrade, framed: bool, mut stop: Option<Stop>) {
+pub(crate) async fn join(client: OnUpgrade, agent: OnUpgrade, framed: bool, mut stop: Option<Stop>, _stream: Option<Arc<Open>>) {
     let (client, agent) = match try_join(client, agent).await {
         Ok(both) => both,
         Err(error) => return tracing::debug!(%error, "upgrading a connection"),

@@ -60,6 +60,7 @@ pub(crate) async fn watch(exchange: &Exchange, path: &ResourcePath) -> Outcome<R
     let encoding = negotiation::encoding_of(&exchange.headers, representation.kind().unwrap_or(kind.kind));
     let mut writer = EventWriter::new(exchange.state.clone(), kind, (representation, encoding), include, options.clone());
     let prefix = keys::collection(kind, path.namespace.as_deref());
+    let member = exchange.open_watch()?.map(PacedWatch::new);
     let start = start(exchange, path, &options, &mut writer).await?;
     // A revision of the future is waited for in silence: watch from now, and send nothing up to that revision.
     let current = exchange.state.store.revision().await?;
@@ -84,13 +85,18 @@ pub(crate) async fn watch(exchange: &Exchange, path: &ResourcePath) -> Outcome<R
         turns: exchange.turns_to_catch_up(),
         deadline: Box::pin(tokio::time::sleep(Duration::from_secs(seconds.min(MAX_WATCH_SECONDS)))),
         bookmarks: options.bookmarks.then_some(bookmarks),
-        member: exchange.stop.is_some().then(|| exchange.state.watch_pacing.join()),
+        member,
         stop: exchange.stop.clone(),
     };
     let chunks = stream::unfold(events, |mut events| async move { Some((in_turn(events.next().await?).await, events)) });
     match (messages(&exchange.headers), exchange.upgrade.clone()) {
         (Err(refusal), _) => return Ok(streams::refused(refusal)),
         (Ok(Some(head)), Some(upgrade)) if encoding != Encoding::Protobuf => {
+            // Its socket no longer counts among the connections.
+            let stream = exchange.open_stream()?;
+            let chunks = chunks.inspect(move |_| {
+                let _kept = &stream;
+            });
             return Ok(as_messages(head, upgrade, exchange.connection.clone().unwrap_or_default(), chunks));
         }
         // Where a connection cannot be upgraded, plain HTTP is what is left.

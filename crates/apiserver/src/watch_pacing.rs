@@ -1,40 +1,31 @@
-//! Watches over sockets, when there are very many: each is written to less often, and gets more at once.
+//! Watches over sockets, when there are very many: those of who has most are written to less often, and get more at once.
 //!
-//! In: watches that come, write and go. Out: when one may write again. Never: a delay for somebody who has just had nothing to read.
+//! In: watches that write, and their shares. Out: when one may write again. Never: a delay for somebody who has just had nothing to read.
 //!
 //! An event for a thousand watches is a thousand wake-ups, encryptions and system calls, whose cost hardly depends on how much they carry.
 
-use std::{
-    sync::{
-        Arc,
-        atomic::{AtomicU32, Ordering},
-    },
-    time::Duration,
-};
+use std::time::Duration;
 
 use tokio::time::{Instant, sleep_until};
 
-/// How often all watches over sockets together are written to in a second, when events come faster than that.
+use crate::long_running::Open;
+
+/// How often all watches over sockets together are written to in a second, when events come faster than that. Those of who has few come on
+/// top, up to as much again.
 pub const WATCH_WRITES_PER_SECOND: u32 = 20_000;
-
-#[derive(Debug, Default)]
-pub(crate) struct WatchPacing(AtomicU32);
-
-impl WatchPacing {
-    pub(crate) fn join(self: &Arc<Self>) -> PacedWatch {
-        self.0.fetch_add(1, Ordering::Relaxed);
-        PacedWatch { pacing: Arc::clone(self), next: None }
-    }
-}
 
 /// One watch.
 #[derive(Debug)]
 pub(crate) struct PacedWatch {
-    pacing: Arc<WatchPacing>,
+    open: Open,
     next: Option<Instant>,
 }
 
 impl PacedWatch {
+    pub(crate) fn new(open: Open) -> Self {
+        PacedWatch { open, next: None }
+    }
+
     /// Resolves when it may write. Dropping the future loses nothing.
     pub(crate) async fn turn(&self) {
         if let Some(next) = self.next {
@@ -44,41 +35,40 @@ impl PacedWatch {
 
     /// It is about to write.
     pub(crate) fn write(&mut self) {
-        let pause = Duration::from_secs(1) * self.pacing.0.load(Ordering::Relaxed) / WATCH_WRITES_PER_SECOND;
+        let pause = Duration::from_secs(self.open.parts() as u64) / WATCH_WRITES_PER_SECOND;
         // A timer is no finer than that.
         self.next = (pause >= Duration::from_millis(1)).then(|| Instant::now() + pause);
     }
 }
 
-impl Drop for PacedWatch {
-    fn drop(&mut self) {
-        self.pacing.0.fetch_sub(1, Ordering::Relaxed);
-    }
-}
-
 #[cfg(test)]
+#[allow(clippy::unwrap_used)]
 mod tests {
+    use std::sync::Arc;
+
     use super::*;
+    use crate::long_running::{LongRunning, OPEN_WATCHES};
+
+    /// From the first write to the third.
+    async fn waits(watch: &mut PacedWatch) -> Duration {
+        watch.turn().await;
+        let begun = Instant::now();
+        for _ in 0..3 {
+            watch.turn().await;
+            watch.write();
+        }
+        begun.elapsed()
+    }
 
     #[tokio::test(start_paused = true)]
-    async fn many_take_turns_and_a_few_do_not() {
-        let pacing = Arc::new(WatchPacing::default());
-        let begun = Instant::now();
-        let mut one = pacing.join();
-        for _ in 0..10 {
-            one.turn().await;
-            one.write();
+    async fn who_has_many_waits_and_who_has_few_does_not() {
+        let watches = Arc::new(LongRunning::default());
+        let open = |holder| PacedWatch::new(watches.open(holder, OPEN_WATCHES, "").unwrap());
+        let mut many = Vec::from([[1, 1]; 998].map(open));
+        for watch in &mut [[1, 2], [2, 1]].map(open) {
+            assert_eq!([waits(&mut many[0]).await, waits(watch).await], [Duration::from_millis(100), Duration::ZERO]);
         }
-        assert_eq!(begun.elapsed(), Duration::ZERO);
-        let others: Vec<PacedWatch> = (1..1000).map(|_| pacing.join()).collect();
-        for _ in 0..3 {
-            one.turn().await;
-            one.write();
-        }
-        assert_eq!(begun.elapsed(), Duration::from_millis(100), "the first of three did not wait");
-        drop(others);
-        one.turn().await;
-        one.write();
-        assert_eq!(one.next, None);
+        many.truncate(1);
+        assert_eq!(waits(&mut many[0]).await, Duration::ZERO);
     }
 }

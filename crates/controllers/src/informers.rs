@@ -3,9 +3,8 @@
 //! In: a client. Out: informers to add handlers to before they run, caches to read. Never: a second watch of the same kind.
 
 use crate::{
-    Tasks, finished_jobs,
+    Tasks, cached_pods, finished_jobs,
     registry::{self, OnlyMetadata},
-    settled_pods,
 };
 use k8s_openapi::{
     api::{
@@ -146,7 +145,7 @@ impl Informers {
         informers.jobs.informer.set_transform(finished_jobs::reduce);
         informers.jobs.informer.add_index(BY_NAMESPACE, |job: &Job| job.metadata.namespace.iter().cloned().collect());
         let pods = &mut informers.pods.informer;
-        pods.set_transform(settled_pods::reduce);
+        pods.set_transform(cached_pods::reduce);
         pods.add_index(BY_JOB, |pod: &Pod| {
             let owner = ownership::controller(&pod.metadata).filter(|owner| owner.kind == "Job" && !settled(pod));
             owner.map(|owner| owner.uid.clone()).into_iter().collect()

@@ -5,6 +5,7 @@
 
 mod aggregation;
 mod bootstrap_tokens;
+mod cached_pods;
 pub mod certificates;
 pub mod cronjob;
 mod disruption;
@@ -21,7 +22,6 @@ pub mod podgc;
 mod quota;
 mod registry;
 pub mod scheduling;
-mod settled_pods;
 mod ttl;
 mod volumes;
 mod work;

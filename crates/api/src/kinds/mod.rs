@@ -145,7 +145,7 @@ pub fn create_only() -> &'static [Kind] {
 }
 /// By URL: group, version, plural.
 pub fn by_resource(group: &str, version: &str, plural: &str) -> Option<&'static Kind> {
-    served().find(|k| k.group == group && k.version == version && k.plural == plural)
+    served().find(|k| k.plural == plural && k.group == group && k.version == version)
 }
 /// By what a manifest says: apiVersion and kind.
 pub fn by_kind(api_version: &str, kind: &str) -> Option<&'static Kind> {

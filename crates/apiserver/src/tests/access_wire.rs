@@ -1,5 +1,7 @@
 //! What callers can do to the socket: too much, too slowly, with the wrong authority.
 
+use futures::{StreamExt, stream::FuturesUnordered};
+use hyper_util::rt::{TokioExecutor, TokioIo};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::{TcpListener, TcpStream},
@@ -220,4 +222,34 @@ async fn a_node_agent_serves_the_api_server_only() {
     assert!(!handshake(client("ann", &["dev"])).await);
     assert!(!handshake(client("system:node:other", &["system:nodes"])).await);
     assert!(!handshake(super::tls::anonymous(&server.pki)).await);
+}
+
+/// In one thread, so that the order is the server's alone.
+#[tokio::test]
+async fn a_request_does_not_wait_for_a_flood_of_those_that_never_wait() {
+    const FLOOD: usize = 1000;
+    let served = served().await;
+    let mut clients = Vec::new();
+    for user in ["flood"; FLOOD / 200].into_iter().chain(["other"]) {
+        let mut tls = served.server.pki.client_config(user, &["system:masters"]).unwrap();
+        tls.alpn_protocols = vec![b"h2".to_vec()];
+        let stream = TcpStream::connect(served.address).await.unwrap();
+        stream.set_nodelay(true).unwrap();
+        let stream = TlsConnector::from(Arc::new(tls)).connect("localhost".try_into().unwrap(), stream).await.unwrap();
+        let (client, connection) = hyper::client::conn::http2::handshake(TokioExecutor::new(), TokioIo::new(stream)).await.unwrap();
+        tokio::spawn(connection);
+        clients.push(client);
+    }
+    let get = |path: &str| http::Request::get(format!("https://localhost{path}")).body(String::new()).unwrap();
+    for client in &mut clients {
+        // Now it knows how many streams it may have.
+        client.send_request(get("/version")).await.unwrap();
+    }
+    let mut other = clients.pop().unwrap();
+    let mut flood: FuturesUnordered<_> = (0..FLOOD).map(|number| clients[number / 200].send_request(get(CONFIGMAPS))).collect();
+    flood.next().await.unwrap().unwrap();
+    other.send_request(get("/version")).await.unwrap();
+    let metrics = served.server.api.state.metrics.text(None);
+    let lists = metrics.lines().find(|line| line.starts_with("apiserver_request_total{verb=\"LIST\"")).unwrap();
+    assert!(lists.rsplit(' ').next().unwrap().parse::<usize>().unwrap() < FLOOD, "{lists}");
 }

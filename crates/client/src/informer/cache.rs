@@ -192,25 +192,22 @@ impl<K> Cache<K> {
     }
 }
 
+fn same_version(one: &ObjectMeta, other: &ObjectMeta) -> bool {
+    one.resource_version.is_some() && one.resource_version == other.resource_version
+}
+
 impl<K: Resource> Contents<K> {
-    fn put(&mut self, key: String, object: K) -> Vec<Delta<K>> {
+    fn put(&mut self, key: String, new: Arc<K>) -> Vec<Delta<K>> {
         let old = self.objects.get(&key).map(Arc::clone);
-        fn version<K: Resource>(object: &K) -> Option<&str> {
-            object.meta().resource_version.as_deref()
-        }
-        if let Some(old) = &old
-            && version(old.as_ref()).is_some()
-            && version(old.as_ref()) == version(&object)
-        {
+        if old.as_ref().is_some_and(|old| same_version(old.meta(), new.meta())) {
             return Vec::new();
         }
         for index in self.indexes.values_mut() {
             match &old {
-                Some(old) => index.replace(&key, old, &object),
-                None => index.insert(&key, &object),
+                Some(old) => index.replace(&key, old, &new),
+                None => index.insert(&key, &new),
             }
         }
-        let new = Arc::new(object);
         self.objects.insert(key, Arc::clone(&new));
         match old {
             None => vec![Delta::Added(new)],
@@ -230,9 +227,15 @@ impl<K: Resource> Contents<K> {
 }
 
 impl<K: Resource> Cache<K> {
+    /// The cache's own, if it has this version: or a second list would hold everything twice.
+    pub(super) fn shared(&self, object: K) -> Arc<K> {
+        let known = self.get(&object_key(object.meta())).filter(|known| same_version(known.meta(), object.meta()));
+        known.unwrap_or_else(|| Arc::new(object))
+    }
+
     /// Makes the cache equal to a whole list; what is missing in it was deleted. Deletes first, then the rest, each in key order.
-    pub(super) fn replace(&self, objects: Vec<K>) -> Vec<Delta<K>> {
-        let objects: BTreeMap<String, K> = objects.into_iter().map(|object| (object_key(object.meta()), object)).collect();
+    pub(super) fn replace(&self, objects: Vec<Arc<K>>) -> Vec<Delta<K>> {
+        let objects: BTreeMap<String, Arc<K>> = objects.into_iter().map(|object| (object_key(object.meta()), object)).collect();
         let mut contents = self.write();
         let gone: Vec<String> = contents.objects.keys().filter(|key| !objects.contains_key(*key)).cloned().collect();
         let mut deltas: Vec<Delta<K>> = gone.iter().filter_map(|key| contents.remove(key)).map(Delta::Deleted).collect();
@@ -243,7 +246,7 @@ impl<K: Resource> Cache<K> {
     }
 
     pub(super) fn put(&self, object: K) -> Vec<Delta<K>> {
-        self.write().put(object_key(object.meta()), object)
+        self.write().put(object_key(object.meta()), Arc::new(object))
     }
 
     pub(super) fn delete(&self, key: &str) -> Vec<Delta<K>> {

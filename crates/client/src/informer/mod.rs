@@ -7,6 +7,7 @@ mod cache;
 mod events;
 #[cfg(test)]
 mod faults_test;
+mod page;
 #[cfg(test)]
 mod tests;
 
@@ -23,6 +24,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 pub use cache::{Cache, Delta, object_key};
 use events::{Event, Events};
+use page::Page;
 
 use crate::backoff::{Backoff, RetryLimits};
 use crate::patch::is_expired;
@@ -152,7 +154,7 @@ where
     }
 
     /// All objects as of one resource version. When a later page has expired, everything is asked for at once.
-    async fn list(&mut self) -> Result<(Vec<K>, String), String> {
+    async fn list(&mut self) -> Result<(Vec<Arc<K>>, String), String> {
         match self.list_pages(Some(LIST_PAGE)).await {
             Err(PageError::Expired) => self.list_pages(None).await,
             outcome => outcome,
@@ -164,7 +166,7 @@ where
     }
 
     // `&mut self` although nothing changes: handlers are Send but not Sync, so a shared borrow could not be held over an await.
-    async fn list_pages(&mut self, limit: Option<u32>) -> Result<(Vec<K>, String), PageError> {
+    async fn list_pages(&mut self, limit: Option<u32>) -> Result<(Vec<Arc<K>>, String), PageError> {
         let mut parameters = ListParams {
             label_selector: self.selectors.label_selector.clone(),
             field_selector: self.selectors.field_selector.clone(),
@@ -173,13 +175,16 @@ where
         };
         let mut objects = Vec::new();
         loop {
-            let page = match timeout(LIST_TIMEOUT, self.api.list(&parameters)).await {
+            let page = match timeout(LIST_TIMEOUT, Page::get(&self.api, &parameters)).await {
                 Ok(Ok(page)) => page,
                 Ok(Err(error)) if is_expired(&error) => return Err(PageError::Expired),
                 Ok(Err(error)) => return Err(PageError::Failed(error.to_string())),
                 Err(_) => return Err(PageError::Failed("no answer in time".to_owned())),
             };
-            objects.extend(page.items.into_iter().map(|object| self.reduced(object)));
+            for text in page.items.into_iter().flatten() {
+                let object = serde_json::from_str(text.get()).map_err(|error| PageError::Failed(error.to_string()))?;
+                objects.push(self.cache.shared(self.reduced(object)));
+            }
             match page.metadata.continue_.filter(|token| !token.is_empty()) {
                 Some(token) => parameters.continue_token = Some(token),
                 None => {

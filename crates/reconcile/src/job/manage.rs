@@ -17,6 +17,9 @@ use std::collections::BTreeMap;
 
 /// Most Pods created or deleted in one sync (spec/jobs.md appendix B).
 pub const PODS_PER_SYNC: usize = 500;
+/// Most bytes of templates, as JSON, in the Pods that one sync creates; one Pod at least. A Plan holds them all, decoded: 500 Pods of a
+/// thousand volumes would take 1.6 GB before the API server could refuse the first.
+pub const TEMPLATE_BYTES_PER_SYNC: usize = 256 << 10;
 
 #[derive(Debug, Default)]
 pub struct Changes<'a> {
@@ -88,7 +91,7 @@ pub fn manage<'a>(situation: &Situation<'a>) -> Changes<'a> {
     if no_room_until.is_some() {
         return Changes { delayed_until: no_room_until, ..Changes::default() };
     }
-    let now = missing.min(PODS_PER_SYNC);
+    let now = at_once(situation.spec, missing);
     let waiting = situation.indexes.as_ref().and_then(|indexes| indexes.waiting);
     if waiting.is_none()
         && let Some(until) = backoff::waits_until(situation.backoff, situation.settings, situation.now)
@@ -96,15 +99,24 @@ pub fn manage<'a>(situation: &Situation<'a>) -> Changes<'a> {
         return Changes { delayed_until: Some(until), ..Changes::default() };
     }
     let Some(indexes) = situation.indexes.as_ref() else {
-        return Changes { create: Creations::Alike(now), cut: missing > PODS_PER_SYNC, ..Changes::default() };
+        return Changes { create: Creations::Alike(now), cut: missing > now, ..Changes::default() };
     };
     // An index that waits for its next try leaves its place to others: the delays are its own (4.9.2).
     let (resting, delayed_until) =
         waiting.map(|waiting| per_index::resting(waiting, situation.settings, situation.now)).unwrap_or_default();
     let busy = indexes.active.with(ending.iter().filter_map(|member| member.index).chain(resting));
     let create = indexes.progress.pending(&busy, now);
-    let cut = missing > PODS_PER_SYNC && create.len() == PODS_PER_SYNC;
+    let cut = missing > now && create.len() == now;
     Changes { cut, create: Creations::Indexes(create), delayed_until, ..Changes::default() }
+}
+
+/// How many of the missing Pods one sync creates.
+fn at_once(spec: &JobSpec, missing: usize) -> usize {
+    if missing <= 1 {
+        return missing;
+    }
+    let bytes = serde_json::to_vec(&spec.template).map_or(1, |json| json.len());
+    missing.min((TEMPLATE_BYTES_PER_SYNC / bytes).clamp(1, PODS_PER_SYNC))
 }
 
 fn wanted(spec: &JobSpec, active: usize, succeeded: i64) -> usize {

@@ -113,3 +113,19 @@ fn too_many_succeeded() {
     assert_eq!(world.numbers(), (3, 0, 0, 0));
     assert_eq!(world.told, ["TooManySucceededPods", "Completed"]);
 }
+
+#[test]
+fn large_pods_are_created_a_few_at_a_time() {
+    // (mode, parts of a sync's bytes that the template has a little more than, Pods of the first sync)
+    for (mode, parts, first) in [("NonIndexed", 4, 3), ("Indexed", 4, 3), ("Indexed", 1, 1)] {
+        let mut world = World::job(|spec| {
+            (spec.completions, spec.parallelism, spec.completion_mode) = (Some(5), Some(5), Some(mode.into()));
+            spec.template.spec.as_mut().unwrap().hostname = Some("x".repeat(manage::TEMPLATE_BYTES_PER_SYNC / parts));
+        });
+        let plan = world.plan();
+        world.apply(&plan, usize::MAX);
+        assert_eq!(world.active().len(), first, "{mode} {parts}");
+        world.settle();
+        assert_eq!(world.active().len(), 5, "{mode} {parts}");
+    }
+}

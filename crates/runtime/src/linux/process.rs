@@ -40,8 +40,11 @@ impl ProcessIdentity {
         };
         // Read after the pidfd was taken: if it matches, the pidfd is the process that was recorded.
         match start_time(self.pid) {
-            Ok(time) if time == self.start_time => Ok(Some(fd)),
-            _ => Ok(None),
+            Ok(time) => Ok((time == self.start_time).then_some(fd)),
+            // Gone, or the number is another user's by now.
+            Err(error) if matches!(error.raw_os_error(), Some(libc::ENOENT | libc::ESRCH | libc::EACCES | libc::EPERM)) => Ok(None),
+            // Such as no file descriptor to look with: who took that for its end would kill the container.
+            Err(error) => Err(error),
         }
     }
 

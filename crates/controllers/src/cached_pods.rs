@@ -1,4 +1,5 @@
-//! What the caches keep of a success that its Job has counted. A large Job has many of them, and each stays until somebody deletes it.
+//! What the caches keep of a Pod: nothing that only its node needs to run it, and little of a success that its Job has counted. A large Job
+//! has many of those, and each stays until somebody deletes it.
 //!
 //! In: a Pod from the API server. Out: the same Pod without what no controller reads of it. Never: a change to a Pod that a decision still
 //! depends on.
@@ -7,11 +8,18 @@ use k8s_openapi::api::core::v1::{Pod, PodSpec, PodStatus, Volume};
 use piecework_reconcile::job::pods::settled;
 
 pub fn reduce(pod: &mut Pod) {
+    if let Some(spec) = &mut pod.spec {
+        spec.volumes = claims(spec.volumes.take());
+        for container in spec.containers.iter_mut().chain(spec.init_containers.iter_mut().flatten()) {
+            (container.command, container.args) = (None, None);
+            (container.env, container.env_from, container.volume_mounts) = (None, None, None);
+        }
+    }
     if !settled(pod) {
         return;
     }
     pod.metadata.annotations = None;
-    pod.spec = pod.spec.take().map(|spec| PodSpec { node_name: spec.node_name, volumes: claims(spec.volumes), ..PodSpec::default() });
+    pod.spec = pod.spec.take().map(|spec| PodSpec { node_name: spec.node_name, volumes: spec.volumes, ..PodSpec::default() });
     pod.status = pod.status.take().map(|status| PodStatus {
         phase: status.phase,
         reason: status.reason,
@@ -45,7 +53,7 @@ mod tests {
         let owner = json!({"apiVersion": "batch/v1", "kind": "Job", "name": "job", "uid": "j", "controller": true});
         serde_json::from_value(json!({
             "metadata": {"name": "p", "finalizers": finalizers, "labels": labels, "ownerReferences": [owner], "annotations": {"a": "b"}},
-            "spec": {"nodeName": "n", "containers": [{"name": "main", "image": "busybox"}],
+            "spec": {"nodeName": "n", "containers": [{"name": "main", "image": "busybox", "env": [{"name": "A"}]}],
                 "volumes": [{"name": "a", "emptyDir": {}}, {"name": "b", "persistentVolumeClaim": {"claimName": "c"}}]},
             "status": {"phase": "Succeeded", "podIP": "10.0.0.1", "containerStatuses": [],
                 "conditions": [{"type": "PodScheduled", "status": "True"}, {"type": "Ready", "status": "False"}]}
@@ -54,18 +62,20 @@ mod tests {
     }
 
     #[test]
-    fn only_a_counted_success_is_reduced() {
+    fn least_is_kept_of_a_counted_success() {
         let uncounted = pod(json!(["batch.kubernetes.io/job-tracking"]));
-        let mut same = uncounted.clone();
-        reduce(&mut same);
-        assert_eq!(same, uncounted);
+        let mut kept = uncounted.clone();
+        reduce(&mut kept);
+        assert_eq!((kept.metadata, kept.status), (uncounted.metadata, uncounted.status));
+        let claim = json!({"name": "b", "persistentVolumeClaim": {"claimName": "c"}});
+        assert_eq!(json!(kept.spec), json!({"nodeName": "n", "containers": [{"name": "main", "image": "busybox"}], "volumes": [claim]}));
 
         let mut counted = pod(json!([]));
         reduce(&mut counted);
         assert!(settled(&counted), "it is still known for what it is");
         let rest = json!({"spec": counted.spec, "status": counted.status});
         let expected = json!({
-            "spec": {"nodeName": "n", "containers": [], "volumes": [{"name": "b", "persistentVolumeClaim": {"claimName": "c"}}]},
+            "spec": {"nodeName": "n", "containers": [], "volumes": [claim]},
             "status": {"phase": "Succeeded", "podIP": "10.0.0.1", "conditions": [{"type": "Ready", "status": "False"}]}
         });
         assert_eq!(rest, expected);
