@@ -54,7 +54,7 @@ fn available(read: impl Fn(&Path) -> String) -> Option<usize> {
 }
 
 /// `NAME: N kB` in bytes.
-fn field(text: &str, name: &str) -> Option<usize> {
+pub fn field(text: &str, name: &str) -> Option<usize> {
     let value = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'))?;
     value.trim().strip_suffix(" kB")?.parse::<usize>().ok()?.checked_mul(1024)
 }

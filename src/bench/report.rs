@@ -70,6 +70,5 @@ pub fn resident_mebibytes(field: &str) -> f64 {
 /// The same of another process.
 pub fn resident_mebibytes_of(process: &str, field: &str) -> f64 {
     let status = fs::read_to_string(format!("/proc/{process}/status")).unwrap_or_default();
-    let value = status.lines().find_map(|line| line.strip_prefix(field)?.strip_prefix(':'));
-    value.and_then(|value| value.trim().trim_end_matches(" kB").trim().parse::<f64>().ok()).unwrap_or_default() / 1024.0
+    crate::memory_limit::field(&status, field).unwrap_or_default() as f64 / f64::from(1 << 20)
 }

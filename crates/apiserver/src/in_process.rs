@@ -34,11 +34,7 @@ impl InProcess {
         if let Some(caller) = self.caller.clone() {
             request.extensions_mut().insert(caller);
         }
-        let InProcess { state, caller } = self.clone();
-        async move {
-            state.intake.in_process(caller.as_ref().map(|caller| &*caller.0), request.uri().path()).await;
-            request::handle(state, request).await
-        }
+        request::handle(self.state.clone(), request)
     }
 }
 

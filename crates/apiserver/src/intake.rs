@@ -1,11 +1,10 @@
-//! Where requests come in: a few at a time, and in turn (ADR 0031).
+//! Where everything comes in that arrives over a socket: a few at a time, and in turn (ADR 0031).
 //!
 //! In: requests and TLS handshakes, before anything is known of them but their sender. Out: the same, no faster than the threads get round
 //! to them. Never: a place that is kept while something is waited for; a refusal.
 //!
 //! Seats (`fairness`) hold back only what waits while it has one, as writes do for the disk. A read, a health check or a forged token is
 //! over before it ever waits: thousands of them would stand in the threads' own queues, where nobody takes turns, ahead of controllers too.
-//! So would the 500 requests that the controller of a large Job makes at once.
 
 use std::net::SocketAddr;
 
@@ -31,16 +30,10 @@ pub(crate) struct Intake {
 }
 
 impl Intake {
-    /// For the threads of the present runtime, not the machine's: a simulation has to be the same on each.
+    /// For the threads of the present runtime.
     pub(crate) fn new() -> Self {
         let threads = tokio::runtime::Handle::current().metrics().num_workers();
         Intake { places: Seats::new(threads * INTAKE_PER_THREAD), most_waiting: WAITING_FOR_INTAKE }
-    }
-
-    /// The same as `request` for one of this process: components take turns, and the namespaces that they work in.
-    pub(crate) async fn in_process(&self, component: Option<&Identity>, path: &str) {
-        let namespace = path.split('/').skip_while(|part| *part != "namespaces").nth(1);
-        self.pass(&[component.map_or(UNKNOWN, sender), name(namespace), 0, 0]).await;
     }
 
     /// Returns when the request may be looked at. `certified`: who its connection's certificate names.

@@ -17,7 +17,7 @@ use tokio::{
     net::{TcpListener, TcpStream},
     sync::watch,
     task::JoinSet,
-    time::Instant,
+    time::{Instant, timeout},
 };
 use tokio_rustls::TlsAcceptor;
 
@@ -31,7 +31,7 @@ use crate::{
     state::{Peer, State, Stop},
 };
 
-/// How long a TLS handshake may take.
+/// How long a TLS handshake may take to begin, and then from its turn on.
 pub const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long the head of a request may take to arrive, counted from the end of the request before it: so also how long a connection may
 /// rest. Longer than clients keep one (90 s in Go), or a request would now and then meet a connection that is just being closed.
@@ -87,7 +87,7 @@ pub(crate) async fn serve(
     drop(listener);
     let _ = stop.send(true);
     let ended = async { while tasks.join_next().await.is_some() {} };
-    if tokio::time::timeout(SHUTDOWN_GRACE, ended).await.is_err() {
+    if timeout(SHUTDOWN_GRACE, ended).await.is_err() {
         tracing::warn!("connections were still open after {} s", SHUTDOWN_GRACE.as_secs());
     }
     Ok(())
@@ -103,24 +103,23 @@ async fn connection(
     let _ = stream.set_nodelay(true);
     let _ = keepalive::of_client(&stream);
     let handshake = async {
-        // Its turn is for when there is something to work on.
-        stream.readable().await?;
+        // Its turn is for when there is something to work on, and how long that takes to come is not the client's fault.
+        timeout(HANDSHAKE_TIMEOUT, stream.readable()).await??;
         intake.handshake(peer.0).await;
-        acceptor.accept(stream).await
+        timeout(HANDSHAKE_TIMEOUT, acceptor.accept(stream)).await?
     };
     let handshake = tokio::select! {
         biased;
         () = turned_true(&mut stopping) => return,
         () = own.displaced() => return,
-        handshake = tokio::time::timeout(HANDSHAKE_TIMEOUT, handshake) => handshake,
+        handshake = handshake => handshake,
     };
     let stream = match handshake {
-        Ok(Ok(stream)) => stream,
-        Ok(Err(error)) => {
+        Ok(stream) => stream,
+        Err(error) => {
             tracing::debug!(%error, "TLS handshake");
             return;
         }
-        Err(_) => return,
     };
     let certificate = stream.get_ref().1.peer_certificates().and_then(|chain| chain.first());
     let caller = certificate
@@ -172,7 +171,7 @@ async fn connection(
         Some(result) => Ok(result),
         None => {
             served.as_mut().graceful_shutdown();
-            tokio::time::timeout(SHUTDOWN_GRACE, served).await
+            timeout(SHUTDOWN_GRACE, served).await
         }
     };
     if let Ok(Err(error)) = ended {

@@ -28,7 +28,6 @@ use crate::{
     discovery::Documents,
     fairness::{Fairness, Place, Work},
     identifiers::Identifiers,
-    intake::Intake,
     long_running::LongRunning,
     metrics::Metrics,
     node_agents::NodeAgents,
@@ -70,8 +69,6 @@ pub(crate) struct State {
     pub(crate) open_files: OnceLock<usize>,
     pub(crate) node_agents: NodeAgents,
     pub(crate) fairness: Fairness,
-    /// Of requests of this process; each listener has its own.
-    pub(crate) intake: Intake,
     pub(crate) watches: Arc<LongRunning>,
     pub(crate) streams: Arc<LongRunning>,
     pub(crate) quota_turns: Turns,

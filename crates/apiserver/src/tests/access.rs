@@ -610,16 +610,10 @@ async fn nobody_escapes_the_audit_log_by_hanging_up() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("audit");
     server.api.audit(crate::AuditLog::open(&path).unwrap());
-    let (is_read, read) = tokio::sync::oneshot::channel();
-    let endless = async {
-        is_read.send(()).unwrap();
-        std::future::pending::<Result<bytes::Bytes, std::io::Error>>().await
-    };
-    tokio::select! {
-        biased;
-        _ = server.send("POST", JOBS, &[], Body::from_stream(endless.into_stream())) => panic!("its body has no end"),
-        _ = read => {}
-    }
+    let endless = Body::from_stream(futures::stream::pending::<Result<bytes::Bytes, std::io::Error>>());
+    let mut asked = Box::pin(server.send("POST", JOBS, &[], endless));
+    assert!(asked.as_mut().now_or_never().is_none());
+    drop(asked);
     drop(server);
     let event: Value = serde_json::from_str(&std::fs::read_to_string(&path).unwrap()).unwrap();
     assert_eq!((&event["verb"], &event["user"]["username"]), (&json!("create"), &json!("admin")));
