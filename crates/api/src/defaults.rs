@@ -3,6 +3,7 @@
 //! In: a decoded object. Out: the same object with every value filled in that the API fills in. Never: a value that depends on time,
 //! on another object or on the request (that is `strategy`), and never a change of something the user set (only its spelling: quantities;
 //! a Pod's negative grace period, which counts as 1 second; and what a Service says of a session affinity that it does not have).
+//! Some fields get a zero: clients in Go always write them, and those in Python cannot read an object without them.
 
 use crate::{kinds::Kind, quantity};
 use base64::{Engine, engine::general_purpose::STANDARD as BASE64};
@@ -47,12 +48,19 @@ pub fn apply(kind: &Kind, object: &mut Value) {
         "Service" => service(object),
         "Endpoints" => endpoints(object),
         "EndpointSlice" => endpoint_slice(object),
-        "PriorityClass" => set_text(object, "preemptionPolicy", "PreemptLowerPriority"),
+        "PriorityClass" => {
+            set_text(object, "preemptionPolicy", "PreemptLowerPriority");
+            set(object, "value", 0);
+        }
+        "Lease" | "PodDisruptionBudget" => set(object, "spec", Map::new()),
         "ResourceQuota" => resource_quota(object),
         "LimitRange" => limit_range(object),
         "PersistentVolumeClaim" => {
             set_phase(object);
             set_mode(object);
+            for amounts in ["/spec/resources/limits", "/spec/resources/requests"] {
+                quantities(object.pointer_mut(amounts));
+            }
         }
         "PersistentVolume" => {
             set_phase(object);
@@ -211,9 +219,11 @@ pub fn pod_spec(spec: &mut Value) {
     for volume in each(spec, "volumes") {
         self::volume(volume);
     }
-    for constraint in each(spec, "topologySpreadConstraints") {
-        set_text(constraint, "nodeAffinityPolicy", "Honor");
-        set_text(constraint, "nodeTaintsPolicy", "Ignore");
+    for sysctl in each(&mut spec["securityContext"], "sysctls") {
+        set(sysctl, "value", "");
+    }
+    if let Some(nodes) = spec.get_mut("affinity").and_then(|affinity| affinity.get_mut("nodeAffinity")) {
+        each(nodes, "preferredDuringSchedulingIgnoredDuringExecution").for_each(|term| set(term, "preference", Map::new()));
     }
     quantities(spec.get_mut("overhead"));
 }
@@ -259,12 +269,9 @@ fn container(container: &mut Value) {
         }
     }
     for hook in ["postStart", "preStop"] {
-        if let Some(get) = container.get_mut("lifecycle").and_then(|l| l.get_mut(hook)).and_then(|h| h.get_mut("httpGet")) {
-            http_get(get);
-        }
-    }
-    if let Some(security) = container.get_mut("securityContext").filter(|s| !s["procMount"].is_null()) {
-        set_text(security, "procMount", "Default");
+        let Some(hook) = container.get_mut("lifecycle").and_then(|lifecycle| lifecycle.get_mut(hook)) else { continue };
+        hook.get_mut("httpGet").into_iter().for_each(http_get);
+        hook.get_mut("sleep").into_iter().for_each(|sleep| set(sleep, "seconds", 0));
     }
 }
 
@@ -294,6 +301,7 @@ fn http_get(get: &mut Value) {
     if get.is_object() {
         set_text(get, "path", "/");
         set_text(get, "scheme", "HTTP");
+        each(get, "httpHeaders").for_each(|header| set(header, "value", ""));
     }
 }
 
@@ -307,10 +315,13 @@ fn requests(pod_spec: &mut Value) {
     }
 }
 
-/// All quantities take their canonical spelling.
+/// Amounts of resources are rounded up to thousandths, and take their canonical spelling.
 fn quantities(map: Option<&mut Value>) {
     for value in map.and_then(Value::as_object_mut).into_iter().flat_map(|m| m.values_mut()) {
         spell(value);
+        if let Some(rounded) = value.as_str().and_then(quantity::in_thousandths) {
+            *value = rounded.into();
+        }
     }
 }
 
@@ -402,6 +413,8 @@ fn secret(object: &mut Value) {
 }
 
 fn node(object: &mut Value) {
+    set(object, "spec", Map::new());
+    set(object, "status", Map::new());
     pod_ranges(object);
     let Some(status) = object.get_mut("status") else { return };
     quantities(status.get_mut("capacity"));

@@ -31,6 +31,23 @@ fn the_seeds_job_as_a_real_server_shows_it() {
 }
 
 #[test]
+fn zeros_that_clients_need_and_nothing_that_upstream_leaves_out() {
+    let spec = json!({"securityContext": {"sysctls": [{"name": "a"}]}, "topologySpreadConstraints": [{"maxSkew": 1}], "containers": [{
+        "resources": {"limits": {"cpu": "0.0001"}},
+        "lifecycle": {"preStop": {"sleep": {}}, "postStart": {"httpGet": {"httpHeaders": [{"name": "a"}]}}}}]});
+    let pod = defaulted("v1", "Pod", json!({"spec": spec}));
+    for (pointer, expected) in [
+        ("/securityContext/sysctls/0/value", json!("")),
+        ("/topologySpreadConstraints/0", json!({"maxSkew": 1})),
+        ("/containers/0/resources/requests/cpu", json!("1m")),
+        ("/containers/0/lifecycle/preStop/sleep/seconds", json!(0)),
+        ("/containers/0/lifecycle/postStart/httpGet/httpHeaders/0/value", json!("")),
+    ] {
+        assert_eq!(pod["spec"].pointer(pointer), Some(&expected), "{pointer}");
+    }
+}
+
+#[test]
 fn job_numbers() {
     for (given, pointer, expected) in [
         (json!({}), "/spec/completions", json!(1)),
@@ -125,7 +142,7 @@ fn other_kinds() {
         assert_eq!(service["spec"]["sessionAffinityConfig"], expected, "{affinity} {config}");
     }
     let lease = json!({"metadata": {"name": "l"}});
-    assert_eq!(defaulted("coordination.k8s.io/v1", "Lease", lease.clone()), lease);
+    assert_eq!(defaulted("coordination.k8s.io/v1", "Lease", lease), json!({"metadata": {"name": "l"}, "spec": {}}));
 }
 
 fn odd_value() -> impl Strategy<Value = Value> {

@@ -148,12 +148,24 @@ pub fn plainly_canonical(text: &str) -> bool {
 
 /// The canonical spelling in the same family: no fraction, largest suffix that keeps it exact (`1024Mi` -> `1Gi`, `0.5` -> `500m`).
 pub fn canonical(text: &str) -> Result<String, String> {
-    let (quantity, family) = parse(text)?;
-    Ok(match family {
+    parse(text).map(|(quantity, family)| spelled(quantity, family))
+}
+
+/// A canonical text rounded away from zero to thousandths (`100u` -> `1m`). None: it has no finer fraction, or is no quantity.
+pub fn in_thousandths(canonical: &str) -> Option<String> {
+    if !canonical.ends_with(['u', 'n']) && !canonical.contains("e-") {
+        return None;
+    }
+    let (Quantity { nano }, family) = parse(canonical).ok()?;
+    (nano % MICRO != 0).then(|| spelled(Quantity { nano: nano.signum() * ceil(nano.abs(), MICRO) * MICRO }, family))
+}
+
+fn spelled(quantity: Quantity, family: Family) -> String {
+    match family {
         Family::Binary if quantity.whole() && quantity.nano.abs() >= 1024 * NANO => binary(quantity.nano / NANO),
         Family::Binary | Family::Decimal => quantity.to_string(),
         Family::Exponent => decimal(quantity.nano, |exponent| if exponent == 0 { String::new() } else { format!("e{exponent}") }),
-    })
+    }
 }
 
 impl fmt::Display for Quantity {
@@ -201,6 +213,15 @@ fn clamp(value: i128) -> i64 {
 mod tests {
     use super::*;
     use proptest::prelude::*;
+
+    #[test]
+    fn rounding_to_thousandths() {
+        let rows =
+            [("100u", Some("1m")), ("-1n", Some("-1m")), ("1999001u", Some("2")), ("1e-6", Some("1e-3")), ("5e-3", None), ("1m", None)];
+        for (text, rounded) in rows {
+            assert_eq!(in_thousandths(text).as_deref(), rounded, "{text}");
+        }
+    }
 
     #[test]
     fn values_and_canonical_texts() {

@@ -43,7 +43,10 @@ pub(crate) async fn delete(exchange: &Exchange, path: &ResourcePath, name: &str,
     let representation = negotiation::representation(&exchange.headers, Shape::One)?;
     let bytes = exchange.read(content).await?;
     let options = delete_options::read(&exchange.headers, &exchange.query, &bytes)?;
-    let deleted = remove(&exchange.state, kind, path.namespace.as_deref(), name, &options).await?;
+    let mut deleted = remove(&exchange.state, kind, path.namespace.as_deref(), name, &options).await?;
+    if deleted.removed {
+        deletion::mark_removed(kind, &mut deleted.object, exchange.state.now());
+    }
     let answer = if deleted.removed && !kind.delete_returns_object {
         let status = Status::success(kind, name, meta::uid(&deleted.object));
         Answer::ok(piecework_json::to_value(status).map_err(|error| Status::internal(error.to_string()))?)

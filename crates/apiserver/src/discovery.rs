@@ -157,10 +157,27 @@ pub(crate) fn group(name: &str) -> Outcome<Response<Body>> {
     Ok(respond::json(StatusCode::OK, &group_value(name, true)))
 }
 
+/// The answer to a path that means nothing.
+pub(crate) fn nothing_at(path: &str) -> Failure {
+    match path.splitn(4, '/').collect::<Vec<_>>()[..] {
+        ["", "api", ..] => nothing_in(""),
+        ["", "apis", group, _] => nothing_in(group),
+        _ => Failure::PageNotFound,
+    }
+}
+
+/// Within a group that is served clients get a Status, as from upstream.
+fn nothing_in(group: &str) -> Failure {
+    if versions(group).is_empty() {
+        return Failure::PageNotFound;
+    }
+    Status::failure(404, "NotFound", "the server could not find the requested resource").into()
+}
+
 /// `/api/v1`, `/apis/GROUP/VERSION`
 pub(crate) fn resources(group: &str, version: &str) -> Outcome<Response<Body>> {
     if !versions(group).contains(&version) {
-        return Err(Failure::PageNotFound);
+        return Err(nothing_in(group));
     }
     let mut resources = Vec::new();
     for kind in kinds::served().filter(|kind| kind.group == group && kind.version == version) {

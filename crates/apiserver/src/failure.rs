@@ -12,7 +12,7 @@ pub(crate) enum Failure {
     /// Answered as a `metav1.Status` (spec/api.md 6.8).
     #[error("{}", .0.message)]
     Status(Box<Status>),
-    /// No such path: answered as the plain text `404 page not found` (spec/api.md 2).
+    /// No such path, outside of the groups that are served: answered as the plain text `404 page not found` (spec/api.md 2).
     #[error("404 page not found")]
     PageNotFound,
 }

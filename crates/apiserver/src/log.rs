@@ -41,7 +41,11 @@ async fn of_agent(exchange: &Exchange, kind: &Kind, namespace: &str, name: &str)
     let pod = &stored.object;
     let container = container(pod, name, exchange.query.text("container"))?;
     // Not scheduled yet: nothing was written, nothing is wrong.
-    let Some(node) = node_of(&exchange.state, pod).await? else { return Ok(plain(Body::empty())) };
+    let Some(node) = node_of(&exchange.state, pod).await? else {
+        let mut nothing = plain(Body::empty());
+        *nothing.status_mut() = StatusCode::NO_CONTENT;
+        return Ok(nothing);
+    };
     ready_to_log(pod, name, &container, options.previous)?;
     let mut path = format!("/containerLogs/{}/{}/{}", quote(namespace), quote(name), quote(&container));
     let pairs: Vec<String> = options.query.iter().map(|(key, value)| format!("{key}={}", quote(value))).collect();
@@ -144,6 +148,10 @@ fn ready_to_log(pod: &Value, pod_name: &str, container: &str, previous: bool) ->
         .flat_map(|(_, statuses)| pod["status"][*statuses].as_array().into_iter().flatten())
         .find(|status| status["name"] == container);
     let Some(status) = status else {
+        // Its node turned it away. Who is told that a container is waiting asks again.
+        if matches!(pod["status"]["phase"].as_str(), Some("Succeeded" | "Failed")) {
+            return Err(Status::bad_request(format!("container {container:?} in pod {pod_name:?} is not available")).into());
+        }
         if previous {
             return Err(no_previous(pod_name, container));
         }
@@ -226,6 +234,8 @@ mod tests {
         );
         assert_eq!(message(container(&plain, "p", Some("z")).unwrap_err()), "container z is not valid for pod p");
         assert_eq!(container(&plain, "p", Some("i")).unwrap(), "i");
+        let turned_away = json!({"status": {"phase": "Failed"}});
+        assert_eq!(message(ready_to_log(&turned_away, "p", "a", false).unwrap_err()), "container \"a\" in pod \"p\" is not available");
         let cases = [
             (json!([]), false, "container \"a\" in pod \"p\" is waiting to start: ContainerCreating"),
             (

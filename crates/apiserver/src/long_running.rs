@@ -155,9 +155,11 @@ mod tests {
         server.post(PODS, &pod("p")).await.expect(201);
         let (state, user) = (&server.api.state, Arc::new(Identity::new("admin", &["system:masters"])));
         let (_stop, stopping) = tokio::sync::watch::channel(false);
-        let rows =
-            [(&state.watches, OPEN_WATCHES, format!("{CONFIGMAPS}?watch=1")), (&state.streams, OPEN_STREAMS, format!("{PODS}/p/log"))];
-        for (among, most, path) in rows {
+        let rows = [
+            (&state.watches, OPEN_WATCHES, format!("{CONFIGMAPS}?watch=1"), 200),
+            (&state.streams, OPEN_STREAMS, format!("{PODS}/p/log"), 204),
+        ];
+        for (among, most, path, code) in rows {
             let ask = || {
                 let mut request = request("GET", &path, &[], Body::empty());
                 request.extensions_mut().insert(Stop(stopping.clone()));
@@ -166,9 +168,9 @@ mod tests {
             };
             let _others = open(among, [sender(&user), 0], most - 1, most);
             let last = ask().await;
-            assert_eq!([last.status(), ask().await.status()], [200, 429], "{path}");
+            assert_eq!([last.status(), ask().await.status()], [code, 429], "{path}");
             drop(last);
-            assert_eq!(ask().await.status(), 200, "{path}");
+            assert_eq!(ask().await.status(), code, "{path}");
         }
     }
 }

@@ -209,7 +209,7 @@ async fn dispatch(exchange: &mut Exchange, vouched: Option<Caller>, asked: &Aske
             }
             return Ok(reviews::create(exchange, resource, namespace.as_deref(), body).await?.into_response(&exchange.headers));
         }
-        Target::Unknown => return Err(Failure::PageNotFound),
+        Target::Unknown => return Err(discovery::nothing_at(path)),
         _ if verb != Verb::Get => return Err(method_not_allowed(verb, path)),
         _ => {}
     }

@@ -229,7 +229,7 @@ mod tests {
             ),
             (
                 json!({"containers": [{"name": "a", "livenessProbe": {"httpGet": {"host": "db"}}, "readinessProbe": {"tcpSocket": {"host": "127.0.0.1"}}}]}),
-                r#"hostProbesOrHostLifecycle (container "a" uses hostProbeOrHostLifecycle "db")"#,
+                r#"probe or lifecycle host (container "a" uses probe or lifecycle host "db")"#,
             ),
             (
                 one(json!({"capabilities": {"add": ["NET_ADMIN", "CHOWN"]}})),

@@ -8,6 +8,7 @@ mod label_keys;
 mod other_warnings;
 mod path_overlaps;
 mod pod;
+mod pod_status;
 mod pod_warnings;
 mod port_warnings;
 mod service;
@@ -177,6 +178,7 @@ pub fn prepare_status_update(kind: &Kind, new: &mut Value, old: &Value) {
         fill(condition, &times);
     }
     if kind.kind == "Pod" {
+        new.get_mut("status").into_iter().for_each(pod_status::complete);
         let owners = old["metadata"].get("ownerReferences").cloned();
         replace(metadata_map(new), "ownerReferences", owners);
         if new["status"].is_object() && new["status"]["qosClass"].as_str().is_none_or(str::is_empty) {

@@ -1,4 +1,4 @@
-//! Files of one volume that hide each other: two at one path, or one where another needs a directory.
+//! Files of one volume that hide each other: two at one path, or one where another needs a directory. And sources that give no file.
 //!
 //! In: a Pod's spec. Out: texts for `Warning` headers, in upstream's words. Never: an error.
 
@@ -70,6 +70,9 @@ pub fn volumes(spec: &Value) -> Vec<String> {
         let name = volume["name"].as_str().unwrap_or_default();
         let (config, secret) = (&volume["configMap"], &volume["secret"]);
         let sources = volume["projected"]["sources"].as_array();
+        if sources.into_iter().flatten().any(|source| source.as_object().is_some_and(|kinds| kinds.is_empty())) {
+            found.push(format!("volume {name:?} (Projected) has no sources provided"));
+        }
         for (origin, files) in [
             (named("ConfigMap", config, "name"), items(config, None)),
             (named("Secret", secret, "secretName"), items(secret, None)),

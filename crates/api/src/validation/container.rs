@@ -4,7 +4,7 @@
 
 use super::{
     environment,
-    read::{in_range, int, list, one_of, present, shaped, text},
+    read::{among, in_range, int, list, one_of, present, shaped, text},
     resources, security, spelling, volume,
 };
 use crate::{names, status::FieldError};
@@ -104,7 +104,7 @@ fn mounts(container: &Value, whole: &str, volumes: &BTreeSet<String>, errors: &m
             }
             errors.extend(volume::below(expanded, &format!("{whole}.subPathExpr")));
         }
-        one_of(mount, whole, "mountPropagation", &["Bidirectional", "HostToContainer", "None"], errors);
+        among(mount, whole, "mountPropagation", &["Bidirectional", "HostToContainer", "None"], errors);
         if mount["mountPropagation"] == "Bidirectional" && container["securityContext"]["privileged"] != true {
             let why = "Bidirectional mount propagation is available only to privileged containers";
             errors.push(FieldError::forbidden(format!("{whole}.mountPropagation"), why));
@@ -114,7 +114,7 @@ fn mounts(container: &Value, whole: &str, volumes: &BTreeSet<String>, errors: &m
 }
 
 fn read_only_below(mount: &Value, whole: &str, errors: &mut Vec<FieldError>) {
-    one_of(mount, whole, "recursiveReadOnly", &["Disabled", "Enabled", "IfPossible"], errors);
+    among(mount, whole, "recursiveReadOnly", &["Disabled", "Enabled", "IfPossible"], errors);
     if !matches!(text(mount, "recursiveReadOnly"), "Enabled" | "IfPossible") {
         return;
     }

@@ -4,7 +4,7 @@
 
 use super::{
     metadata,
-    read::{NON_NEGATIVE, non_negative, one_of, present},
+    read::{NON_NEGATIVE, among, non_negative, present},
 };
 use crate::status::FieldError;
 use piecework_json::Value;
@@ -24,7 +24,7 @@ pub fn budget(budget: &Value, errors: &mut Vec<FieldError>) {
     if present(spec, "selector") {
         metadata::selector(&spec["selector"], "spec.selector", errors);
     }
-    one_of(spec, "spec", "unhealthyPodEvictionPolicy", &["AlwaysAllow", "IfHealthyBudget"], errors);
+    among(spec, "spec", "unhealthyPodEvictionPolicy", &["AlwaysAllow", "IfHealthyBudget"], errors);
 }
 
 /// What the controller counted.

@@ -4,7 +4,7 @@
 
 use super::{
     job_policies, metadata, pod,
-    read::{int, non_negative, one_of, present, text},
+    read::{among, int, non_negative, present, text},
 };
 use crate::{
     meta, names,
@@ -48,16 +48,8 @@ fn without_selector(spec: &Value, errors: &mut Vec<FieldError>) {
     job_policies::failure(spec, errors);
     job_policies::success(spec, errors);
     let replacements: &[&str] = if present(spec, "podFailurePolicy") { &["Failed"] } else { &["Failed", "TerminatingOrFailed"] };
-    among(spec, "podReplacementPolicy", replacements, errors);
+    among(spec, "spec", "podReplacementPolicy", replacements, errors);
     template(spec, errors);
-}
-
-/// For a field whose empty text is a value like any other, not "unset".
-fn among(spec: &Value, field: &str, allowed: &[&str], errors: &mut Vec<FieldError>) {
-    if spec[field] == "" {
-        errors.push(FieldError::not_supported(format!("spec.{field}"), "", allowed));
-    }
-    one_of(spec, "spec", field, allowed, errors);
 }
 
 /// The Pods of an Indexed Job are hosts that are named after it. Told after everything else.
@@ -128,7 +120,7 @@ fn numbers(spec: &Value, errors: &mut Vec<FieldError>) {
 }
 
 fn mode(spec: &Value, errors: &mut Vec<FieldError>) {
-    among(spec, "completionMode", &["NonIndexed", "Indexed"], errors);
+    among(spec, "spec", "completionMode", &["NonIndexed", "Indexed"], errors);
     match spec["completionMode"].as_str() {
         Some("Indexed") => indexed(spec, errors),
         None | Some("NonIndexed") => {

@@ -14,13 +14,6 @@ pub const ANNOTATIONS_BYTES: usize = 256 * 1024;
 /// Finalizer names that need no domain.
 const STANDARD_FINALIZERS: &[&str] = &["orphan", "foregroundDeletion", "kubernetes"];
 const NEEDS_DOMAIN: &str = "name is neither a standard finalizer name nor is it fully qualified";
-/// What an owner reference must say, and what is wrong when it does not.
-const OWNER_FIELDS: &[(&str, &str)] = &[
-    ("apiVersion", "version must not be empty"),
-    ("kind", "kind must not be empty"),
-    ("name", "name must not be empty"),
-    ("uid", "uid must not be empty"),
-];
 /// The detail of every refused change of an immutable field.
 pub const IMMUTABLE: &str = "field is immutable";
 
@@ -93,10 +86,13 @@ fn owner_references(metadata: &Value, errors: &mut Vec<FieldError>) {
     let path = "metadata.ownerReferences";
     let mut told = false;
     for owner in list(metadata, "ownerReferences") {
-        for (field, rule) in OWNER_FIELDS {
-            if text(owner, field).is_empty() {
-                errors.push(FieldError::invalid(format!("{path}.{field}"), "", *rule));
-            }
+        let group_version = text(owner, "apiVersion");
+        let version = group_version.split_once('/').map_or(group_version, |(_, version)| version);
+        if version.is_empty() || version.contains('/') {
+            errors.push(FieldError::invalid(format!("{path}.apiVersion"), group_version, "version must not be empty"));
+        }
+        for field in ["kind", "name", "uid"].into_iter().filter(|field| text(owner, field).is_empty()) {
+            errors.push(FieldError::invalid(format!("{path}.{field}"), "", "must not be empty"));
         }
         if (text(owner, "apiVersion"), text(owner, "kind")) == ("v1", "Event") {
             let why = "/v1, Kind=Event is disallowed from being an owner";

@@ -4,7 +4,7 @@
 
 use super::{
     metadata, placement,
-    read::{int, list, present, text},
+    read::{among, int, list, present, text},
 };
 use crate::{names, status::FieldError};
 use piecework_json::Value;
@@ -109,10 +109,7 @@ pub fn spread(spec: &Value, path: &str, errors: &mut Vec<FieldError>) {
             }
         }
         for field in ["nodeAffinityPolicy", "nodeTaintsPolicy"] {
-            let policy = text(constraint, field);
-            if !matches!(policy, "" | "Honor" | "Ignore") {
-                errors.push(FieldError::not_supported(format!("{path}.{field}"), policy, &["Honor", "Ignore"]));
-            }
+            among(constraint, &path, field, &["Honor", "Ignore"], errors);
         }
         label_keys(constraint, "matchLabelKeys", &path, errors);
         let keys: Vec<&str> = list(constraint, "matchLabelKeys").iter().filter_map(Value::as_str).collect();

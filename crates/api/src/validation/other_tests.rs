@@ -59,8 +59,8 @@ fn metadata_on_create() {
             json!([{"apiVersion": "", "kind": "Job", "name": "", "uid": ""}]),
             vec![
                 "metadata.ownerReferences.apiVersion: Invalid value: \"\": version must not be empty",
-                "metadata.ownerReferences.name: Invalid value: \"\": name must not be empty",
-                "metadata.ownerReferences.uid: Invalid value: \"\": uid must not be empty",
+                "metadata.ownerReferences.name: Invalid value: \"\": must not be empty",
+                "metadata.ownerReferences.uid: Invalid value: \"\": must not be empty",
             ],
         ),
     ];

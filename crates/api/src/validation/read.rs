@@ -57,6 +57,14 @@ pub fn one_of(object: &Value, path: &str, field: &str, allowed: &[&str], errors:
     }
 }
 
+/// The same for a field whose empty text is a value like any other, not "unset".
+pub fn among(object: &Value, path: &str, field: &str, allowed: &[&str], errors: &mut Vec<FieldError>) {
+    if object[field] == "" {
+        errors.push(FieldError::not_supported(format!("{path}.{field}"), "", allowed));
+    }
+    one_of(object, path, field, allowed, errors);
+}
+
 /// Reports each sentence of a rule about a text field; "" is left to the caller.
 pub fn shaped(object: &Value, path: &str, field: &str, rule: fn(&str) -> Vec<String>, errors: &mut Vec<FieldError>) {
     let value = text(object, field);

@@ -3,7 +3,7 @@
 //! In: the context and its path. Out: field errors. Never: what a namespace's Pod security level says (`admission`).
 
 use super::{
-    read::{in_range, list, one_of, present, text},
+    read::{among, in_range, list, one_of, present, text},
     volume,
 };
 use crate::status::{FieldError, structure};
@@ -33,9 +33,9 @@ pub fn pod(spec: &Value, path: &str, errors: &mut Vec<FieldError>) {
         errors.push(FieldError::invalid(format!("{at}.shareProcessNamespace"), true, why));
     }
     parameters(spec, &format!("{at}.sysctls"), errors);
-    one_of(context, &at, "fsGroupChangePolicy", &["Always", "OnRootMismatch"], errors);
+    among(context, &at, "fsGroupChangePolicy", &["Always", "OnRootMismatch"], errors);
     system_calls(&context["seccompProfile"], &format!("{at}.seccompProfile"), errors);
-    one_of(context, &at, "supplementalGroupsPolicy", &["Merge", "Strict"], errors);
+    among(context, &at, "supplementalGroupsPolicy", &["Merge", "Strict"], errors);
 }
 
 /// The context of one container.
@@ -43,7 +43,7 @@ pub fn container(context: &Value, path: &str, errors: &mut Vec<FieldError>) {
     for field in ["runAsUser", "runAsGroup"] {
         in_range(context, path, field, 0, MAX_ID, errors);
     }
-    one_of(context, path, "procMount", &["Default", "Unmasked"], errors);
+    among(context, path, "procMount", &["Default", "Unmasked"], errors);
     system_calls(&context["seccompProfile"], &format!("{path}.seccompProfile"), errors);
     if context["allowPrivilegeEscalation"] != false {
         return;

@@ -56,6 +56,15 @@ async fn preconditions_name_both_values() {
 }
 
 #[tokio::test]
+async fn a_pod_that_goes_at_once_is_answered_as_deleted() {
+    let server = server().await;
+    server.post(PODS, &pod("p")).await.expect(201);
+    let gone = server.delete(&format!("{PODS}/p"), None).await.expect(200);
+    assert_eq!(gone["metadata"]["deletionTimestamp"], "2026-01-01T00:00:00Z");
+    server.get(&format!("{PODS}/p")).await.expect(404);
+}
+
+#[tokio::test]
 async fn pods_are_deleted_in_two_steps() {
     let server = server().await;
     server.post(PODS, &pod("p")).await.expect(201);

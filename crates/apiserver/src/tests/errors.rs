@@ -88,10 +88,20 @@ async fn table_of_refusals() {
 #[tokio::test]
 async fn unknown_paths_are_plain_text() {
     let server = server().await;
-    for path in ["//", "/nothing", "/apis/none", "/apis/none/v1", "/api/v2", "/apis/apps/v2/deployments", "/readyz/none"] {
+    for path in ["//", "/nothing", "/apis/none", "/apis/none/v1", "/apis/none/v1/things", "/readyz/none"] {
         let reply = server.get(path).await;
         assert_eq!((reply.code, reply.text.as_str()), (404, "404 page not found\n"), "{path}");
         assert!(reply.headers["content-type"].to_str().unwrap().starts_with("text/plain"));
+    }
+}
+
+#[tokio::test]
+async fn unknown_paths_of_a_known_group_get_a_status() {
+    let server = server().await;
+    for path in ["/api/v2", "/api/v1/things", "/api/v1/namespaces/default/pods/p/nothing", "/apis/batch/v2", "/apis/apps/v2/deployments"] {
+        let reply = server.get(path).await;
+        let status: serde_json::Value = serde_json::from_str(&reply.text).unwrap();
+        assert_eq!((reply.code, status["message"].as_str()), (404, Some("the server could not find the requested resource")), "{path}");
     }
 }
 

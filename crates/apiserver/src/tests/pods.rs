@@ -55,7 +55,7 @@ async fn running_pod(server: &Server, port: u16) {
     server.merge("/api/v1/nodes/n1/status", &status).await.expect(200);
     server.post(PODS, &pod("p")).await.expect(201);
     let unscheduled = server.get(&format!("{PODS}/p/log")).await;
-    assert_eq!((unscheduled.code, unscheduled.text.as_str()), (200, ""));
+    assert_eq!((unscheduled.code, unscheduled.text.as_str()), (204, ""));
     server.post(&format!("{PODS}/p/binding"), &json!({"metadata": {"name": "p"}, "target": {"name": "n1"}})).await.expect(201);
     let waiting = server.get(&format!("{PODS}/p/log")).await.expect(400);
     assert_eq!(waiting["message"], "container \"c\" in pod \"p\" is waiting to start: ContainerCreating");

@@ -164,9 +164,9 @@ fn probe_hosts(spec: &Value) -> Option<Violation> {
     hosts.sort();
     hosts.dedup();
     let verb = if names.len() == 1 { "uses" } else { "use" };
-    let what = if hosts.len() == 1 { "hostProbeOrHostLifecycle" } else { "hostProbesOrHostLifecycles" };
+    let what = if hosts.len() == 1 { "probe or lifecycle host" } else { "probe or lifecycle hosts" };
     (!names.is_empty())
-        .then(|| violation("hostProbesOrHostLifecycle", format!("{} {verb} {what} {}", named("container", &names), hosts.join(", "))))
+        .then(|| violation("probe or lifecycle host", format!("{} {verb} {what} {}", named("container", &names), hosts.join(", "))))
 }
 
 fn privileged(spec: &Value) -> Option<Violation> {
