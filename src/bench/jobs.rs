@@ -91,14 +91,19 @@ pub async fn one(fleet: &Fleet, options: &JobOptions) -> anyhow::Result<Vec<Figu
     }
     let under = if options.quota { ", under a quota" } else { "" };
     let what = format!("one Indexed Job, {} completions, parallelism {}{under}", options.completions, options.parallelism);
-    Ok(vec![
+    let mut figures = vec![
         Figure::new(format!("{what}: create to Complete"), time.as_secs_f64(), "s"),
         Figure::new(format!("{what}: rate"), rate(f64::from(options.completions), time), "Pods/s"),
-        Figure::new(format!("{what}: processor time for each Pod"), 1000.0 / rate(f64::from(options.completions), used), "ms"),
         Figure::new(format!("{what}: largest status"), largest_status as f64, "bytes"),
-        Figure::new(format!("{what}: peak memory of the first half"), peak_halfway.unwrap_or_default(), "MiB"),
-        Figure::new(format!("{what}: peak memory, server and simulated nodes"), resident_mebibytes("VmHWM"), "MiB"),
-    ])
+    ];
+    if fleet.is_in_this_process() {
+        figures.extend([
+            Figure::new(format!("{what}: processor time for each Pod"), 1000.0 / rate(f64::from(options.completions), used), "ms"),
+            Figure::new(format!("{what}: peak memory of the first half"), peak_halfway.unwrap_or_default(), "MiB"),
+            Figure::new(format!("{what}: peak memory, server and simulated nodes"), resident_mebibytes("VmHWM"), "MiB"),
+        ]);
+    }
+    Ok(figures)
 }
 
 pub async fn many(fleet: &Fleet, options: &JobsOptions) -> anyhow::Result<Vec<Figure>> {
@@ -125,12 +130,15 @@ pub async fn many(fleet: &Fleet, options: &JobsOptions) -> anyhow::Result<Vec<Fi
     done.await.context("the watcher")??;
     let time = begun.elapsed();
     let what = format!("{} Jobs of one Pod by {} clients", options.jobs, options.clients);
-    Ok(vec![
+    let mut figures = vec![
         Figure::new(format!("{what}: all submitted"), submitted.as_secs_f64(), "s"),
         Figure::new(format!("{what}: all Complete"), time.as_secs_f64(), "s"),
         Figure::new(format!("{what}: rate"), rate(f64::from(options.jobs), time), "Jobs/s"),
-        Figure::new(format!("{what}: peak memory, server and simulated nodes"), resident_mebibytes("VmHWM"), "MiB"),
-    ])
+    ];
+    if fleet.is_in_this_process() {
+        figures.push(Figure::new(format!("{what}: peak memory, server and simulated nodes"), resident_mebibytes("VmHWM"), "MiB"));
+    }
+    Ok(figures)
 }
 
 fn rate(count: f64, time: Duration) -> f64 {

@@ -1,6 +1,6 @@
 //! `piecework bench`: the control plane under load, with simulated nodes: no containers, everything else is real.
 //!
-//! In: how much of what. Out: a table on stdout, JSON on request. Never: a verdict; another house than `piecework server` puts together.
+//! In: how much of what. Out: a table on stdout, JSON on request. Never: a verdict; starts another house than `piecework server` does.
 
 mod fleet;
 mod footprint;
@@ -13,6 +13,7 @@ mod writes;
 
 use std::path::PathBuf;
 
+use anyhow::bail;
 use clap::{Args, Subcommand};
 
 use fleet::Fleet;
@@ -26,7 +27,12 @@ pub enum Measurement {
     /// One Indexed Job: creation to Complete, Pods per second.
     Job(JobOptions),
     /// Many Jobs of one Pod each, submitted by several clients over TLS: Jobs per second.
-    Jobs(JobsOptions),
+    Jobs {
+        #[command(flatten)]
+        jobs: JobsOptions,
+        #[command(flatten)]
+        cluster: ClusterOptions,
+    },
     /// The same Jobs, which are deleted afterwards: what an idle server holds before them and after.
     Footprint(JobsOptions),
     /// Durable writes of ConfigMaps through the API server over TLS: writes per second.
@@ -64,6 +70,8 @@ pub struct JobOptions {
     #[arg(long)]
     pub quota: bool,
     #[command(flatten)]
+    pub cluster: ClusterOptions,
+    #[command(flatten)]
     pub nodes: NodesOptions,
     #[command(flatten)]
     pub servers: ServersOptions,
@@ -92,6 +100,8 @@ pub struct WritesOptions {
     /// Bytes of each object's data.
     #[arg(long, default_value_t = 2048)]
     pub bytes: usize,
+    #[command(flatten)]
+    pub cluster: ClusterOptions,
     #[command(flatten)]
     pub servers: ServersOptions,
 }
@@ -145,6 +155,14 @@ pub struct ServersOptions {
     pub store: StoreOptions,
 }
 
+#[derive(Debug, Clone, Args)]
+pub struct ClusterOptions {
+    /// Measure this cluster's control plane, whoever made it, instead of starting a server. It must have no Nodes, and keeps what the
+    /// measurement creates: take one that you will throw away.
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["servers", "store", "store_limit", "memory_limit"])]
+    pub kubeconfig: Option<PathBuf>,
+}
+
 #[derive(Debug, Clone, Copy, Args)]
 pub struct NodesOptions {
     /// Simulated nodes, each with a real agent whose containers end at once.
@@ -155,20 +173,24 @@ pub struct NodesOptions {
 pub async fn main(options: BenchOptions) -> anyhow::Result<()> {
     let mut report = Report::default();
     for _ in 0..options.rounds.max(1) {
-        let (servers, nodes) = match &options.measurement {
-            Measurement::Job(job) => (&job.servers, job.nodes.nodes),
-            Measurement::Jobs(jobs) | Measurement::Footprint(jobs) => (&jobs.servers, jobs.nodes.nodes),
-            Measurement::Writes(writes) => (&writes.servers, 0),
-            Measurement::Overload(overload) => (&overload.servers, overload.nodes.nodes),
+        let (servers, cluster, nodes) = match &options.measurement {
+            Measurement::Job(job) => (&job.servers, job.cluster.kubeconfig.as_deref(), job.nodes.nodes),
+            Measurement::Jobs { jobs, cluster } => (&jobs.servers, cluster.kubeconfig.as_deref(), jobs.nodes.nodes),
+            Measurement::Footprint(jobs) => (&jobs.servers, None, jobs.nodes.nodes),
+            Measurement::Writes(writes) => (&writes.servers, writes.cluster.kubeconfig.as_deref(), 0),
+            Measurement::Overload(overload) => (&overload.servers, None, overload.nodes.nodes),
             Measurement::Watches(watches) => {
                 report.add(watches::run(watches, options.work_dir.as_deref()).await?);
                 continue;
             }
         };
-        let fleet = Fleet::start(options.work_dir.as_deref(), servers, nodes).await?;
+        if cluster.is_some() && options.rounds > 1 {
+            bail!("--rounds: each round needs a new cluster, so with --kubeconfig there is only one");
+        }
+        let fleet = Fleet::start(options.work_dir.as_deref(), servers, cluster, nodes).await?;
         let figures = match &options.measurement {
             Measurement::Job(job) => jobs::one(&fleet, job).await,
-            Measurement::Jobs(jobs) => jobs::many(&fleet, jobs).await,
+            Measurement::Jobs { jobs, .. } => jobs::many(&fleet, jobs).await,
             Measurement::Footprint(jobs) => footprint::run(&fleet, jobs).await,
             Measurement::Writes(writes) => writes::run(&fleet, writes).await,
             Measurement::Overload(overload) => overload::run(&fleet, overload).await,
