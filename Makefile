@@ -60,6 +60,7 @@ bench:          ## the measurements of benches/, about an hour: a table, and JSO
 	$(CARGO) bench --locked --bench spine
 	$(CARGO) bench --locked --bench containers
 	$(CARGO) bench --locked --bench writes
+	$(CARGO) bench --locked --bench kubernetes
 	$(CARGO) bench --locked --bench jobs
 
 deny:           ## licences, sources and duplicates among the dependencies, by deny.toml (`cargo install cargo-deny` first)

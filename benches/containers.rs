@@ -1,7 +1,9 @@
 //! Containers per second (`cargo bench --bench containers`): one Job of many `true` containers beside what else starts programs on one
-//! machine, each with the same number at a time. Only `runc run` and `ctr run` make containers; the others start plain processes.
+//! machine, each with the same number at a time. Only `runc run`, `ctr run` and Kubernetes make containers; the others start plain
+//! processes.
 //!
-//! In: the release binary built by `cargo bench`; the opponents, from Debian and PyPI (`scripts/setup bench`). Out: a report (`support`).
+//! In: the release binary built by `cargo bench`; the opponents, from Debian, PyPI and conda-forge (`scripts/setup bench`). Out: a
+//! report (`support`).
 //! Never: a verdict. Ours and the opponents alternate in every round, and each ratio is of one round.
 #![allow(clippy::unwrap_used, clippy::disallowed_methods)]
 
@@ -41,7 +43,16 @@ fn main() {
     let mut ours = row("containers of one Job");
     let mut runc = row("`runc run`");
     let mut ctr = row("`ctr run`");
-    let mut processes = [row("HyperQueue"), row("Slurm"), row("GNU parallel"), row("xargs")];
+    // Slurm and Kubernetes start a few a second.
+    let mut scripts = vec![
+        (row("HyperQueue"), "hyperqueue", 2000),
+        (row("Slurm"), "slurm", 24),
+        (row("GNU parallel"), "parallel", 400),
+        (row("xargs"), "xargs", 4000),
+    ];
+    if fixture::has_kubernetes() {
+        scripts.push((row("Kubernetes with containerd"), "kubernetes", 48));
+    }
     let mut load = Row::new("load when a round began", "", Vec::new());
     for round in 0..rounds {
         load.values.push(support::load());
@@ -49,14 +60,14 @@ fn main() {
         ours.values.push(containers as f64 / runtime.block_on(support::job(&jobs, manifest, async {})));
         runc.values.push(200.0 / many(200, |number| run(&bundle, round, number)));
         ctr.values.push(100.0 / many(100, |number| containerd.command(&bundle.join("rootfs"), round, number)));
-        // Slurm starts a few a second.
-        for (row, (script, count)) in processes.iter_mut().zip([("hyperqueue", 2000), ("slurm", 24), ("parallel", 400), ("xargs", 4000)]) {
-            row.values.push(count as f64 / others(script, count));
+        for (row, script, count) in &mut scripts {
+            row.values.push(*count as f64 / others(script, *count));
         }
         println!("round {round}: ours {:.0}/s, runc {:.0}/s", ours.values[round], runc.values[round]);
     }
-    let mut rows: Vec<Row> = [&runc, &ctr].into_iter().chain(&processes).map(|theirs| ours.times(theirs)).collect();
-    rows.extend([ours, runc, ctr].into_iter().chain(processes).chain([load]));
+    let scripted: Vec<Row> = scripts.into_iter().map(|(row, ..)| row).collect();
+    let mut rows: Vec<Row> = [&runc, &ctr].into_iter().chain(&scripted).map(|theirs| ours.times(theirs)).collect();
+    rows.extend([ours, runc, ctr].into_iter().chain(scripted).chain([load]));
     support::report("containers", &format!("{containers} `true` containers of one Job, {CONCURRENCY} at a time, and the opponents"), &rows);
 }
 

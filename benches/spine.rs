@@ -115,21 +115,12 @@ fn server_starts() -> Vec<f64> {
 
 /// Resident memory and the share of one core that the server uses while nothing happens.
 fn idle(server: &Server, name: &str) -> [Row; 2] {
-    let ticks = |pid: i32| -> f64 {
-        let stat = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap();
-        let fields: Vec<&str> = stat.rsplit(") ").next().unwrap().split(' ').collect();
-        fields[11].parse::<f64>().unwrap() + fields[12].parse::<f64>().unwrap()
-    };
-    let before = ticks(server.pid());
+    let process = server.pid().unsigned_abs();
+    let before = support::processor_seconds(process);
     std::thread::sleep(IDLE_WINDOW);
-    let used = ticks(server.pid()) - before;
-    let status = fs::read_to_string(format!("/proc/{}/status", server.pid())).unwrap();
-    let resident: f64 =
-        status.lines().find_map(|line| line.strip_prefix("VmRSS:")).unwrap().trim().trim_end_matches(" kB").parse().unwrap();
-    // The kernel's clock tick is 10 ms on every Linux that Debian ships.
-    let cpu = used / 100.0 / IDLE_WINDOW.as_secs_f64() * 100.0;
+    let cpu = (support::processor_seconds(process) - before) / IDLE_WINDOW.as_secs_f64() * 100.0;
     [
-        Row::new(format!("{name}: resident"), "MiB", vec![resident / 1024.0]),
+        Row::new(format!("{name}: resident"), "MiB", vec![support::mebibytes(process, "VmRSS")]),
         Row::new(format!("{name}: processor"), "% of a core", vec![cpu]),
     ]
 }

@@ -113,6 +113,20 @@ pub fn load() -> f64 {
     fs::read_to_string("/proc/loadavg").unwrap().split(' ').next().unwrap().parse().unwrap()
 }
 
+/// That a process has used since it began.
+pub fn processor_seconds(process: u32) -> f64 {
+    let stat = fs::read_to_string(format!("/proc/{process}/stat")).unwrap();
+    // `utime` and `stime`, in ticks: 10 ms on every Linux that Debian ships.
+    stat.rsplit(") ").next().unwrap().split(' ').skip(11).take(2).map(|ticks| ticks.parse::<f64>().unwrap() / 100.0).sum()
+}
+
+/// A process's memory: `VmRSS`, or `VmHWM` for its peak.
+pub fn mebibytes(process: u32, field: &str) -> f64 {
+    let status = fs::read_to_string(format!("/proc/{process}/status")).unwrap();
+    let kibibytes = status.lines().find_map(|line| line.strip_prefix(field)?.strip_prefix(':')).unwrap();
+    kibibytes.trim().trim_end_matches(" kB").parse::<f64>().unwrap() / 1024.0
+}
+
 /// Prints the rows beside the medians in `benches/figures/NAME.json`, and writes them to `target/bench/NAME.json`: to keep them, copy that
 /// file there.
 pub fn report(name: &str, what: &str, rows: &[Row]) {

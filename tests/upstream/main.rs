@@ -1,0 +1,61 @@
+//! piecework beside Kubernetes' own programs: the same requests get the same answers, and Jobs end the same, whose server and whose
+//! controller it may be.
+//!
+//! In: what `scripts/kubernetes` has installed. Out: the program's exit code. Never: a container; a difference that is not written down
+//! with its reason.
+#![allow(clippy::unwrap_used)]
+
+mod answers;
+mod difference;
+#[path = "../fixture/etcd_certificates.rs"]
+mod etcd_certificates;
+#[path = "../fixture/etcd.rs"]
+#[allow(dead_code)]
+mod etcd_fixture;
+#[path = "../fixture/mod.rs"]
+mod fixture;
+mod job_controller;
+#[path = "../fixture/kubernetes.rs"]
+#[allow(dead_code)]
+mod kubernetes;
+mod variants;
+
+use std::{path::Path, process::Command};
+
+use kubernetes::Kubernetes;
+use libtest_mimic::{Arguments, Trial};
+
+fn main() {
+    let is_possible = fixture::has_kubernetes();
+    let trials = [
+        trial("the same requests get the same answers", answers::compare),
+        trial("Jobs end the same with either server and either controller", job_controller::compare),
+        trial("our node agent works for upstream, in a measurement that spares clusters with nodes", measure),
+    ];
+    libtest_mimic::run(&Arguments::from_args(), trials.map(|trial| trial.with_ignored_flag(!is_possible)).into()).exit();
+}
+
+fn trial(name: &str, check: impl AsyncFnOnce(&Kubernetes) + Send + 'static) -> Trial {
+    Trial::test(name, move || {
+        let upstream = Kubernetes::start(etcd_fixture::Etcd::start(1, None));
+        tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(check(&upstream));
+        Ok(())
+    })
+}
+
+async fn measure(upstream: &Kubernetes) {
+    let bench = || {
+        let arguments = ["bench", "job", "--completions=20", "--nodes=1", "--kubeconfig"];
+        Command::new(fixture::PIECEWORK).args(arguments).arg(upstream.kubeconfig()).output().unwrap()
+    };
+    let first = bench();
+    assert!(first.status.success(), "{}", fixture::text(&first));
+    assert_eq!(upstream.kubectl(&["get", "job", "one", "--output=jsonpath={.status.completedIndexes}"]), "0-19");
+    let second = bench();
+    assert!(!second.status.success() && fixture::text(&second).contains("this cluster has Nodes"), "{}", fixture::text(&second));
+}
+
+async fn client(kubeconfig: &Path) -> kube::Client {
+    let kubeconfig = kube::config::Kubeconfig::read_from(kubeconfig).unwrap();
+    kube::Client::try_from(kube::Config::from_custom_kubeconfig(kubeconfig, &Default::default()).await.unwrap()).unwrap()
+}
