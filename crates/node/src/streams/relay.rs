@@ -25,7 +25,7 @@ pub enum Leaving {
     Detaches,
 }
 
-/// Runs until the process has ended, and tells the client.
+/// Runs until the process has ended, and tells the client; or until the client has left and its input was passed on.
 pub async fn relay(client: RemoteCommand, process: Process, command: Vec<String>, leaving: Leaving) {
     let RemoteCommand { stdin, stdout, stderr, resize, last_word } = client;
     let Process { stdin: input, stdout: output, stderr: errors, terminal, mut exit } = process;
@@ -55,7 +55,8 @@ pub async fn relay(client: RemoteCommand, process: Process, command: Vec<String>
             _ = OptionFuture::from(input.as_mut()), if input.is_some() => input = None,
             () = &mut sizes => {}
         }
-        if leaving == Leaving::Detaches && last_word.is_none() && input.is_none() {
+        // Nobody waits for the exit code, and who has left no longer counts against the limit of streams: nothing is kept open for him.
+        if last_word.is_none() && input.is_none() {
             return;
         }
     };
@@ -150,8 +151,14 @@ mod tests {
 
     use super::*;
 
-    #[tokio::test]
-    async fn who_is_attached_may_leave_before_all_input_was_read() {
+    #[tokio::test(start_paused = true)]
+    async fn who_leaves_has_his_input_passed_on_and_nothing_more_is_waited_for() {
+        for leaving in [Leaving::Detaches, Leaving::GoesOn] {
+            tokio::time::timeout(std::time::Duration::from_secs(3600), leave_a_program_that_never_ends(leaving)).await.unwrap();
+        }
+    }
+
+    async fn leave_a_program_that_never_ends(leaving: Leaving) {
         let (mut client, server) = tokio::io::duplex(1 << 20);
         let (mut encoder, mut sent) = (Encoder::default(), BytesMut::new());
         for (stream, kind) in [(1, "error"), (3, "stdin")] {
@@ -166,7 +173,7 @@ mod tests {
         let (input, mut program) = tokio::io::duplex(10);
         let process = Process { stdin: Some(Box::new(input)), stdout: None, stderr: None, terminal: None, exit: Box::pin(pending()) };
         let mut read = Vec::new();
-        let ((), count) = tokio::join!(relay(command, process, Vec::new(), Leaving::Detaches), program.read_to_end(&mut read));
+        let ((), count) = tokio::join!(relay(command, process, Vec::new(), leaving), program.read_to_end(&mut read));
         assert_eq!(count.unwrap(), 200_000);
     }
 }
