@@ -55,7 +55,7 @@ fuzz:           ## every decoder under hostile input, guided by coverage, a minu
 	@scripts/setup build fuzz
 	scripts/fuzz $(or $(FUZZ_SECONDS),60)
 
-bench:          ## the measurements of benches/, about an hour: a table, and JSON in target/bench
+bench:          ## the measurements of benches/, about an hour and a half: a table, and JSON in target/bench
 	@scripts/setup build run bench
 	$(CARGO) bench --locked --bench spine
 	$(CARGO) bench --locked --bench containers

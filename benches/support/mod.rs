@@ -66,7 +66,9 @@ pub fn piecework_bench(arguments: &[&str]) -> Vec<Row> {
     let figures = tempfile::NamedTempFile::new().unwrap();
     let mut command = Command::new(crate::fixture::PIECEWORK);
     command.arg("bench").args(arguments).arg("--json").arg(figures.path()).stdout(Stdio::null());
-    assert!(command.status().unwrap().success(), "{command:?}");
+    // Under load it warns of much, as of Events that it drops.
+    let output = command.output().unwrap();
+    assert!(output.status.success(), "{command:?}: {}", crate::fixture::text(&output));
     rows_of(&fs::read(figures).unwrap())
 }
 
