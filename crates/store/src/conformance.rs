@@ -69,23 +69,27 @@ pub(crate) async fn all(place: &impl Place) {
 async fn bytes_are_those_of_the_present(place: &impl Place) {
     let place = place.elsewhere();
     let store = place.open().await;
-    let held = |store: &dyn Store| (store.held("").all, ["a/", "b/"].map(|directory| store.held(directory).in_directory));
-    assert_eq!(held(&*store), (0, [0, 0]));
+    let held = async |store: &dyn Store| {
+        // Bytes are only as new as the last read.
+        store.revision().await.unwrap();
+        (store.held("").all, ["a/", "b/"].map(|directory| store.held(directory).in_directory))
+    };
+    assert_eq!(held(&*store).await, (0, [0, 0]));
     set(&*store, "a/1", "x").await;
-    let one = held(&*store).0;
+    let one = held(&*store).await.0;
     assert!(one >= 4, "{one}");
     for (key, value) in [("a/1", "xxxx"), ("a/2", "x"), ("b/1", "x")] {
         set(&*store, key, value).await;
     }
-    assert_eq!(held(&*store), (3 * one + 3, [2 * one + 3, one]));
+    assert_eq!(held(&*store).await, (3 * one + 3, [2 * one + 3, one]));
     assert_eq!(["a/1", "a/2", "a/3"].map(|key| store.size(key)), [4, 1, 0]);
     store.commit(write(vec![delete("a/1", Expect::Anything), delete("b/1", Expect::Anything)])).await.unwrap();
-    assert_eq!(held(&*store), (one, [one, 0]));
+    assert_eq!(held(&*store).await, (one, [one, 0]));
     drop(store);
     let store = place.open().await;
-    assert_eq!(held(&*store), (one, [one, 0]));
+    assert_eq!(held(&*store).await, (one, [one, 0]));
     set(&*store, "a/below/1", "x").await;
-    assert_eq!(held(&*store), (2 * one + 6, [2 * one + 6, 0]));
+    assert_eq!(held(&*store).await, (2 * one + 6, [2 * one + 6, 0]));
 }
 
 async fn expectations(place: &impl Place) {

@@ -33,7 +33,8 @@ pub trait Store: Send + Sync + 'static {
     async fn watch(&self, prefix: &str, after: Revision) -> Result<Watch, Error>;
     /// Forgets history before `revision` (at most up to the present one).
     async fn compact(&self, revision: Revision) -> Result<(), Error>;
-    /// `directory` ends with a slash. Of a store that others write to as well, the answer may be a moment old.
+    /// `directory` ends with a slash. The answer is at least as new as the last read: in etcd it may lack what was committed since, also
+    /// by the caller.
     fn held(&self, directory: &str) -> Held;
     /// Bytes of a key's value, as quickly and as old; 0 where there is none.
     fn size(&self, key: &str) -> usize;
