@@ -80,14 +80,14 @@ impl Memory {
     }
 
     /// Takes what was durable before this memory existed: the present, and where the database has the changes that led to it.
-    pub(super) fn load(&mut self, present: impl Iterator<Item = Stored>, past: impl Iterator<Item = Place>) {
+    pub(super) fn load(&mut self, present: BTreeMap<Arc<str>, Stored>, past: impl Iterator<Item = Place>) {
         self.set_all(present);
         past.for_each(|place| self.history.push_place(place));
     }
 
     /// Begins anew with the state of one revision; what was before is not known any more, and watchers are told so.
     pub(super) fn reset(&mut self, entries: impl Iterator<Item = Entry>, revision: Revision) {
-        self.set_all(entries.map(|entry| Stored { entry, row: 0 }));
+        self.set_all(entries.map(|entry| (entry.key.clone(), Stored { entry, row: 0 })).collect());
         self.history.clear();
         self.gaps.clear();
         self.revision = revision;
@@ -95,8 +95,8 @@ impl Memory {
         self.watchers.expel(revision);
     }
 
-    fn set_all(&mut self, present: impl Iterator<Item = Stored>) {
-        self.current = present.map(|stored| (stored.entry.key.clone(), stored)).collect();
+    fn set_all(&mut self, present: BTreeMap<Arc<str>, Stored>) {
+        self.current = present;
         self.sizes = Sizes::default();
         self.current.iter().for_each(|(key, stored)| self.sizes.change(key, None, Some(&stored.entry)));
     }

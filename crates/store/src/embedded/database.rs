@@ -6,19 +6,18 @@
 //!
 //! A row stays as long as it is a key's present value or history needs it as a change or as a state before one.
 
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use rusqlite::{Connection, OptionalExtension, Row, params};
 
 use super::options::{UNUSED_BYTES, VACUUM_BYTES, WAL_LIMIT_BYTES};
+use super::replay::{self, Replayed};
 use crate::error::Error;
-use crate::history::change_bytes;
 use crate::memory::Memory;
-use crate::model::{Entry, Revision};
+use crate::model::Revision;
 use crate::recorded::{Gap, Place, Recorded, Stored};
 
 /// Version of the tables below. A file with a higher number is refused.
@@ -52,7 +51,7 @@ const SCHEMA: &str = "
 /// All that the file knows, but for the values of the past.
 #[derive(Debug)]
 pub(super) struct Loaded {
-    pub present: Vec<Stored>,
+    pub present: BTreeMap<Arc<str>, Stored>,
     pub past: Vec<Place>,
     pub compacted: Revision,
     pub revision: Revision,
@@ -64,7 +63,7 @@ pub(super) struct Loaded {
 impl Loaded {
     pub(super) fn into_memory(self) -> Memory {
         let mut memory = Memory::new(self.revision, self.compacted, self.gaps);
-        memory.load(self.present.into_iter(), self.past.into_iter());
+        memory.load(self.present, self.past.into_iter());
         memory
     }
 }
@@ -163,52 +162,10 @@ impl Database {
             Ok(value.map_or(FIRST_REVISION, i64::cast_unsigned))
         };
         let (compacted, reserved) = (counter("compacted")?, counter("reserved")?);
-        let mut present: HashMap<Arc<str>, Stored> = HashMap::new();
-        let (mut past, mut newest, mut last_row) = (Vec::new(), 0, 0);
-        // Values that were replaced later are read in vain, which costs less than to look each one up that was not.
-        let mut statement = self.connection.prepare("SELECT row, revision, key, create_revision, value FROM changes ORDER BY row")?;
-        let mut changes = statement.query([])?;
-        while let Some(change) = changes.next()? {
-            let (row, revision) = (change.get(0)?, change.get::<_, i64>(1)?.cast_unsigned());
-            let key = change.get_ref(2)?.as_str()?;
-            let value = change.get_ref(4)?.as_blob_or_null()?;
-            let known = present.get_mut(key);
-            if revision > compacted {
-                let bytes = change_bytes(key.len(), value.map_or(0, <[u8]>::len));
-                let previous = known.as_ref().map(|known| known.row);
-                past.push(Place::new(revision, row, previous, value.is_none(), bytes, now));
-            }
-            match (value, known) {
-                (None, _) => {
-                    present.remove(key);
-                }
-                (Some(value), known) => {
-                    let entry = Entry {
-                        key: known.as_ref().map_or_else(|| key.into(), |known| known.entry.key.clone()),
-                        value: Bytes::copy_from_slice(value),
-                        create_revision: change.get::<_, i64>(3)?.cast_unsigned(),
-                        mod_revision: revision,
-                    };
-                    let stored = Stored { entry, row };
-                    match known {
-                        Some(known) => *known = stored,
-                        None => drop(present.insert(stored.entry.key.clone(), stored)),
-                    }
-                }
-            }
-            (newest, last_row) = (revision, row);
-        }
+        let Replayed { present, past, newest, last_row } = replay::all(&self.connection, compacted, now)?;
         let gaps = self.gaps()?;
         let resumed = gaps.last().map_or(0, |gap| gap.resumed);
-        Ok(Loaded {
-            present: present.into_values().collect(),
-            past,
-            next_row: last_row + 1,
-            revision: newest.max(compacted).max(resumed),
-            compacted,
-            reserved,
-            gaps,
-        })
+        Ok(Loaded { present, past, next_row: last_row + 1, revision: newest.max(compacted).max(resumed), compacted, reserved, gaps })
     }
 
     fn gaps(&self) -> rusqlite::Result<Vec<Gap>> {
@@ -330,7 +287,7 @@ mod tests {
         assert!(database.restart_log().unwrap());
         assert!(file.metadata().unwrap().len() < UNUSED_BYTES + (2 << 20));
         let present = database.load(Duration::ZERO).unwrap().present;
-        assert_eq!((present.len(), &*present[0].entry.key, present[0].entry.value.len()), (1, "32", 1 << 20));
+        assert_eq!((present.len(), present["32"].entry.value.len()), (1, 1 << 20));
     }
 
     #[test]

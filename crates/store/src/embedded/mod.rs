@@ -14,6 +14,7 @@ mod log_room;
 mod options;
 mod outage;
 mod past;
+mod replay;
 mod staging;
 
 #[cfg(test)]
