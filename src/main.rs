@@ -7,6 +7,7 @@ mod allocator;
 mod arguments;
 mod authority;
 mod bench;
+mod blocking_threads;
 mod containers;
 mod controllers_only;
 mod data_directory;
@@ -31,9 +32,7 @@ use std::{io::IsTerminal, process::ExitCode, time::Duration};
 use clap::Parser;
 use piecework_causes::with_causes;
 
-/// Threads for work that blocks (mounts, files, syncs) at one time; more waits. Each keeps some memory of its own while it lives.
-const BLOCKING_THREADS: usize = 64;
-/// How long such work may go on when everything else has ended.
+/// How long work that blocks may go on when everything else has ended.
 const LAST_WORK_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Open files that the server may have where the machine allows them, as in deploy/systemd: every connection, log and program is one or
@@ -77,7 +76,7 @@ fn main() -> ExitCode {
         }
     };
     let mut builder = tokio::runtime::Builder::new_multi_thread();
-    let runtime = match builder.max_blocking_threads(BLOCKING_THREADS).on_thread_park(allocator::before_sleep).enable_all().build() {
+    let runtime = match blocking_threads::runtime(builder.on_thread_park(allocator::before_sleep).enable_all()) {
         Ok(runtime) => runtime,
         Err(error) => {
             eprintln!("piecework: cannot start the async runtime: {error}");

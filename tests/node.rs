@@ -1,13 +1,19 @@
-//! What a node does about its machine, with real containers and real kubectl: room that runs out, the machine as an image.
+//! What a node does about its machine, with real containers and real kubectl: room and process numbers that run out, the machine as an
+//! image.
 //!
-//! In: a server whose data directory is a small filesystem of its own. Out: nothing. Never: fills the machine's disk.
+//! In: a server with a small filesystem of its own, or few processes. Out: nothing. Never: uses up the machine's.
 #![allow(clippy::unwrap_used)]
 
 mod fixture;
 
-use std::{fs, os::unix::fs::symlink, path::PathBuf, process::Command};
+use std::{
+    fs,
+    os::unix::fs::symlink,
+    path::{Path, PathBuf},
+    process::Command,
+};
 
-use fixture::{Kubectl, Server, is_root, newest_kubectl, objects::object, sharing};
+use fixture::{Kubectl, PIECEWORK, Server, is_root, newest_kubectl, objects::object, sharing};
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use serde_json::Value;
 
@@ -111,6 +117,91 @@ fn a_disk_without_any_room() {
     assert_eq!(String::from_utf8_lossy(&heard.stdout), "alive\n");
     fs::remove_file(&filling).unwrap();
     k.wait("condition=complete", "job/late");
+    server.stop();
+}
+
+/// A Pod that starts processes without end gets nine tenths of the machine's numbers at most, and is evicted; its neighbour stays. Only the
+/// server is told that there are so few.
+#[test]
+fn a_pod_that_forks_without_end() {
+    if !is_root() {
+        eprintln!("skipped: containers need root");
+        return;
+    }
+    let directory = tempfile::Builder::new().prefix("piecework-test-").tempdir().unwrap();
+    let [data, told, mark] = ["data", "pid_max", "mark"].map(|name| directory.path().join(name));
+    let load = fs::read_to_string("/proc/loadavg").unwrap();
+    let numbers = 2 * load.split(['/', ' ']).nth(4).unwrap().parse::<u64>().unwrap() + 1000;
+    fs::write(&told, numbers.to_string()).unwrap();
+    fs::create_dir(&mark).unwrap();
+    fixture::import_busybox(&data);
+    let mut command = Command::new("unshare");
+    command
+        .args(["--mount", "sh", "-c", r#"mount --bind "$0" /proc/sys/kernel/pid_max && exec "$@""#])
+        .arg(&told)
+        .args([PIECEWORK, "server"]);
+    let mut server = Server::launch(command, &data, "127.0.0.1:0", &[]);
+    let k = Kubectl::new(&newest_kubectl(), &server, "forks");
+    k.apply(&fixture::job("modest", "  backoffLimit: 0\n", "Never", "sleep 100000"));
+    k.wait("jsonpath={.status.ready}=1", "job/modest");
+    let script = format!("(for n in $(seq {numbers}); do sleep 100000 & echo >> /mark/forks; done); exec sleep 100000");
+    k.apply(&sharing(&mark, "/mark", &fixture::job("greedy", "  backoffLimit: 0\n", "Never", &script)));
+    k.wait("condition=failed", "job/greedy");
+    let message = k.jsonpath(&["pods", "-l", "job-name=greedy"], "{.items[0].status.message}");
+    assert!(message.starts_with("The node was low on resource: pids. "), "{message}");
+    let forks = mark.join("forks").metadata().unwrap().len();
+    assert!(forks <= numbers - numbers / 10, "{forks} of {numbers}");
+    assert_eq!(k.jsonpath(&["pods", "-l", "job-name=modest"], "{.items[0].status.phase}"), "Running");
+    server.stop();
+}
+
+/// A cgroup that limits the processes and threads of whoever is in it; it goes with this value.
+struct Processes(PathBuf);
+
+impl Processes {
+    fn new() -> Self {
+        let root = ["/sys/fs/cgroup/pids", "/sys/fs/cgroup"].into_iter().map(Path::new).find(|root| root.exists()).unwrap();
+        let place = root.join(format!("piecework-test-{}", std::process::id()));
+        fs::create_dir(&place).unwrap();
+        Processes(place)
+    }
+
+    fn write(&self, file: &str, value: &str) {
+        fs::write(self.0.join(file), value).unwrap();
+    }
+}
+
+impl Drop for Processes {
+    fn drop(&mut self) {
+        let _ = fs::remove_dir(&self.0);
+    }
+}
+
+/// While somebody else has all process numbers, for longer than an idle thread lives, the server works with the threads that it has.
+#[test]
+fn no_thread_can_be_started() {
+    if !is_root() {
+        eprintln!("skipped: containers need root");
+        return;
+    }
+    let processes = Processes::new();
+    let mut server = Server::start();
+    let k = Kubectl::new(&newest_kubectl(), &server, "no-thread");
+    k.apply(&fixture::job("early", "  backoffLimit: 0\n", "Never", "true"));
+    k.wait("condition=complete", "job/early");
+    processes.write("cgroup.procs", &server.pid().to_string());
+    processes.write("pids.max", "0");
+    // The first is the Lease as it is; it is renewed every ten seconds.
+    let mut seen = 0;
+    let renewed = k.watch_until(&["leases", "--namespace=kube-node-lease"], "{.spec.renewTime}", |_| {
+        seen += 1;
+        seen == 4
+    });
+    assert!(renewed.is_some(), "{}", server.log());
+    k.apply(&fixture::job("late", "  backoffLimit: 0\n", "Never", "echo alive"));
+    k.wait("condition=complete", "job/late");
+    assert_eq!(k.ok(&["logs", "job/late"]).trim(), "alive");
+    processes.write("pids.max", "max");
     server.stop();
 }
 

@@ -6,7 +6,7 @@
 //! The calling thread goes and comes back, where it may: a thread of its own costs more than most such work. Without root there is no way
 //! back into the machine's network, so there the work gets one, which ends where it is.
 
-use std::{fs::File, io};
+use std::{fs::File, io, thread};
 
 use nix::sched::{CloneFlags, setns};
 
@@ -15,8 +15,16 @@ use nix::sched::{CloneFlags, setns};
 pub(crate) fn make<T: Send>(kinds: &[&str], work: impl FnOnce() -> T + Send) -> io::Result<T> {
     match WayBack::find(kinds) {
         Ok(_way_back) => Ok(work()),
-        Err(_) => std::thread::scope(|scope| scope.spawn(work).join()).map_err(|_| io::Error::other("work in another namespace panicked")),
+        Err(_) => one_way(work),
     }
+}
+
+/// Does `work` in a thread of its own, which ends wherever it has gone. Blocks. Errors: no thread can be started, or it panicked.
+pub(crate) fn one_way<T: Send>(work: impl FnOnce() -> T + Send) -> io::Result<T> {
+    thread::scope(|scope| {
+        let thread = thread::Builder::new().spawn_scoped(scope, work)?;
+        thread.join().map_err(|_| io::Error::other("work in another namespace panicked"))
+    })
 }
 
 /// Taken when it is dropped.

@@ -13,6 +13,7 @@ pub mod forwarding;
 pub mod linux;
 pub mod mounts;
 pub mod pod_side;
+pub mod process_numbers;
 pub mod resolver;
 pub mod scripted;
 mod session;

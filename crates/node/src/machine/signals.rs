@@ -5,6 +5,8 @@
 use std::fs;
 use std::path::Path;
 
+use piecework_runtime::process_numbers;
+
 use crate::pressure::signal::{Observations, Observed, Signal};
 
 /// Reads everything. `node`: where logs, volumes and what containers write are kept; `images`: the image store. Blocks, shortly.
@@ -13,8 +15,7 @@ pub fn observe(node: &Path, images: &Path) -> Observations {
     let read = |path: &str| fs::read_to_string(path).unwrap_or_default();
     all.extend(memory(&read("/proc/meminfo")).map(|memory| (Signal::MemoryAvailable, memory)));
     all.extend(
-        pids(&read("/proc/sys/kernel/pid_max"), &read("/proc/sys/kernel/threads-max"), &read("/proc/loadavg"))
-            .map(|pids| (Signal::PidsAvailable, pids)),
+        process_numbers::capacity().and_then(|capacity| pids(capacity, &read("/proc/loadavg"))).map(|pids| (Signal::PidsAvailable, pids)),
     );
     let disks = [(node, Signal::NodeDiskAvailable, Signal::NodeInodesFree), (images, Signal::ImageDiskAvailable, Signal::ImageInodesFree)];
     for (path, bytes, inodes) in disks {
@@ -47,9 +48,7 @@ fn memory(meminfo: &str) -> Option<Observed> {
 }
 
 /// Numbers for processes and threads: `loadavg` names how many there are, `0.00 0.00 0.00 1/234 5678`.
-fn pids(pid_max: &str, threads_max: &str, loadavg: &str) -> Option<Observed> {
-    let limit = |text: &str| text.trim().parse::<i64>().ok();
-    let capacity = limit(pid_max).into_iter().chain(limit(threads_max)).min()?;
+fn pids(capacity: i64, loadavg: &str) -> Option<Observed> {
     let running = loadavg.split_whitespace().nth(3)?.split_once('/')?.1.parse::<i64>().ok()?;
     Some(Observed { available: capacity.saturating_sub(running), capacity })
 }
@@ -64,8 +63,8 @@ mod tests {
         let meminfo = "MemTotal:       1000 kB\nMemFree:        1 kB\nMemAvailable:    400 kB\n";
         assert_eq!(memory(meminfo), Some(Observed { available: 400 << 10, capacity: 1000 << 10 }));
         assert_eq!(memory(""), None);
-        assert_eq!(pids("32768\n", "1000\n", "0.00 0.01 0.05 1/234 9999\n"), Some(Observed { available: 766, capacity: 1000 }));
-        assert_eq!(pids("", "", "0 0 0 1/2 3"), None);
+        assert_eq!(pids(1000, "0.00 0.01 0.05 1/234 9999\n"), Some(Observed { available: 766, capacity: 1000 }));
+        assert_eq!(pids(1000, ""), None);
     }
 
     #[test]

@@ -10,8 +10,9 @@ use piecework_api::quantity::{Quantity, canonical};
 use super::signal::{Observations, Observed, Signal};
 
 /// When nothing is said. Memory as upstream. Of disks less than upstream's shares (10 and 15 percent): a developer's disk of a terabyte
-/// that is 90 percent full is no reason to end Jobs.
-pub const DEFAULT: &str = "memory.available<100Mi,nodefs.available<2%,nodefs.inodesFree<1%,imagefs.available<2%,imagefs.inodesFree<1%";
+/// that is 90 percent full is no reason to end Jobs. Of process numbers, where upstream has no threshold, the share that Pods cannot take.
+pub const DEFAULT: &str =
+    "memory.available<100Mi,nodefs.available<2%,nodefs.inodesFree<1%,imagefs.available<2%,imagefs.inodesFree<1%,pid.available<10%";
 
 const NANO: i128 = 1_000_000_000;
 

@@ -170,7 +170,7 @@ impl CriRuntime {
         let made = cgroup.clone();
         blocking(move || {
             cgroup_tree::create_for(&layout, &made, |_| true)?;
-            cgroup_tree::limit(&layout, &made, &resources, false)
+            cgroup_tree::limit_sandbox(&layout, &made, &resources)
         })
         .await?;
         let mut config = config::sandbox(&self.root, spec, &cgroup)?;

@@ -67,9 +67,7 @@ impl CriRuntime {
                 setns(File::open(&namespace).context(step)?.as_fd(), CloneFlags::CLONE_NEWNET).context(step)?;
                 network.attach(Link::Services, address, &mut host)
             };
-            // A thread of its own: it stays where it has gone.
-            std::thread::scope(|scope| scope.spawn(inside).join())
-                .unwrap_or_else(|_| Err(Error::Failed("the thread that links a Pod to Services panicked".into())))
+            crate::excursion::one_way(inside).context(step)?
         })
         .await
     }

@@ -4,21 +4,24 @@
 //! Never: touches a cgroup outside `/piecework/<root>` and `/piecework/<root>.shared`; never polls for a group to become empty.
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeSet, VecDeque},
     fs::{self, File},
     io,
     os::fd::AsFd,
     path::{Path, PathBuf},
+    sync::LazyLock,
 };
 
 use super::{
     cgroup::{self, Layout},
     cgroup_unified, device_filter, process, rootless,
 };
-use crate::{Error, Resources, error::Context as _, shim::confinement};
+use crate::{Error, Resources, error::Context as _, process_numbers, shim::confinement};
 
 /// Rounds of killing before a cgroup counts as stuck: each round kills all that was forked during the one before.
 const KILL_ROUNDS: usize = 32;
+/// Of the processes that a round kills it waits for the last so many: each takes a file descriptor meanwhile.
+const KILLED_PROCESSES_AWAITED: usize = 512;
 /// How long one killed process may take to disappear, in milliseconds (uninterruptible I/O).
 const KILLED_PROCESS_WAIT_MS: u16 = 5_000;
 
@@ -229,6 +232,16 @@ pub fn limit(layout: &Layout, path: &str, resources: &Resources, leaf: bool) -> 
     Ok(())
 }
 
+/// Writes the limits of a sandbox's cgroup, and that of all sandboxes together: the cgroup above may be new too.
+pub fn limit_sandbox(layout: &Layout, path: &str, resources: &Resources) -> Result<(), Error> {
+    static FOR_PODS: LazyLock<Option<i64>> = LazyLock::new(process_numbers::for_pods);
+    if let Some((top, _)) = path.rsplit_once('/') {
+        // No Pod has asked for it, so none fails where it cannot be had.
+        let _ = limit(layout, top, &Resources { pids_limit: *FOR_PODS, ..Resources::default() }, false);
+    }
+    limit(layout, path, resources, false)
+}
+
 /// The controller of a limit that cannot be imposed: without root not all of them need have been given to this program.
 pub fn missing(layout: &Layout, resources: &Resources) -> Option<&'static str> {
     let given = match layout {
@@ -258,9 +271,13 @@ pub fn kill(layout: &Layout, path: &str) -> Result<(), Error> {
         if pids.is_empty() {
             return Ok(());
         }
-        let handles: Vec<_> = pids.into_iter().filter_map(|pid| process::pidfd_open(pid).ok()).collect();
-        for handle in &handles {
+        let mut handles = VecDeque::new();
+        for handle in pids.into_iter().filter_map(|pid| process::pidfd_open(pid).ok()) {
             process::send_signal(handle.as_fd(), libc::SIGKILL).context(|| format!("kill processes of cgroup {path}"))?;
+            if handles.len() == KILLED_PROCESSES_AWAITED {
+                handles.pop_front();
+            }
+            handles.push_back(handle);
         }
         for handle in &handles {
             process::wait_ended(handle.as_fd(), KILLED_PROCESS_WAIT_MS).context(|| format!("wait for processes of cgroup {path}"))?;

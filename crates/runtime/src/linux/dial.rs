@@ -37,8 +37,7 @@ pub async fn within(network: Option<PathBuf>, own: Option<Ipv4Addr>, port: u16) 
         let mut addresses = vec![IpAddr::V4(Ipv4Addr::LOCALHOST), IpAddr::V6(Ipv6Addr::LOCALHOST)];
         addresses.extend(own.map(IpAddr::V4));
         // The namespace of a thread of the pool would be that of the next caller too.
-        let work = std::thread::spawn(move || inside(network, &addresses, port));
-        work.join().unwrap_or_else(|_| Err(Error::Failed("the thread that connects panicked".into())))
+        crate::excursion::one_way(|| inside(network, &addresses, port)).context(|| "connect from the Pod's network".into())?
     })
     .await?;
     let step = || "prepare a connection".into();

@@ -103,7 +103,7 @@ pub fn create(machine: Machine<'_>, spec: &SandboxSpec) -> Result<SandboxRecord,
     }
     let cgroup = machine.directories.cgroup_sandbox(&spec.id);
     cgroup_tree::create_parent(machine.layout, &cgroup)?;
-    cgroup_tree::limit(machine.layout, &cgroup, &spec.resources, false)?;
+    cgroup_tree::limit_sandbox(machine.layout, &cgroup, &spec.resources)?;
     let address = if spec.own_network { Some(machine.network.reserve(existing.and_then(|record| record.on_bridge()))?) } else { None };
     let made = make(machine, spec, &directory, &pins, address);
     match made {

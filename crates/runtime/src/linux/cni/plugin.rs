@@ -74,16 +74,18 @@ impl Invocation<'_> {
         let (done, waited) = mpsc::channel::<()>();
         let output = std::thread::scope(|scope| {
             // One that does not read has ended, and says why.
-            scope.spawn(move || input.map(|mut input| input.write_all(told.as_bytes())));
+            let tell = move || input.map(|mut input| input.write_all(told.as_bytes()));
             // With all that it has started, which may hold its output open.
-            scope.spawn(move || {
-                if waited.recv_timeout(PLUGIN_TIMEOUT) == Err(RecvTimeoutError::Timeout) {
-                    let _ = killpg(group, Signal::SIGKILL);
-                }
-            });
+            let end = move || killpg(group, Signal::SIGKILL);
+            let watch = move || (waited.recv_timeout(PLUGIN_TIMEOUT) == Err(RecvTimeoutError::Timeout)).then(end);
+            let thread = std::thread::Builder::new;
+            let started = thread().spawn_scoped(scope, watch).and_then(|_| thread().spawn_scoped(scope, tell));
+            if started.is_err() {
+                let _ = end();
+            }
             let output = child.wait_with_output();
             drop(done);
-            output
+            started.and(output)
         });
         let output = output.context(step)?;
         if output.status.success() {
