@@ -23,6 +23,8 @@ use crate::{data_directory, node_options::RuntimeChoice};
 
 /// How long systemd may take to say whether the machine goes down.
 const SYSTEMD_ANSWER: Duration = Duration::from_secs(5);
+/// `oom_score_adj` of a process that runs containers, as the kubelet's.
+const AGENT_OOM_SCORE: i32 = -999;
 
 pub struct Containers {
     pub runtime: Arc<dyn Runtime>,
@@ -44,6 +46,7 @@ impl Containers {
         host_image: bool,
         cni: Option<Places>,
     ) -> anyhow::Result<Self> {
+        outlive_containers();
         let root = state.join("runtime");
         match choice {
             RuntimeChoice::Cri(_) if host_image => bail!("--allow-host-image needs piecework's own runtime, not --runtime cri=..."),
@@ -92,6 +95,15 @@ impl Containers {
             HostImage::unmount(&mounted).with_context(|| format!("unmount {}", mounted.display()))?;
         }
         Ok(())
+    }
+}
+
+/// Guaranteed Pods have a score of -997: a machine without memory would kill who can evict them before any of them. What somebody has
+/// chosen stays, and without `CAP_SYS_RESOURCE` nothing changes.
+fn outlive_containers() {
+    const SCORE: &str = "/proc/self/oom_score_adj";
+    if std::fs::read_to_string(SCORE).is_ok_and(|score| score.trim() == "0") {
+        let _ = std::fs::write(SCORE, AGENT_OOM_SCORE.to_string());
     }
 }
 

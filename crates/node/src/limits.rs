@@ -93,6 +93,10 @@ pub const EXPANDED_BYTES: usize = 2 << 20;
 pub const ARGUMENTS_BYTES: usize = 8 << 20;
 /// Processes and threads of one Pod (cgroup `pids.max`).
 pub const POD_PIDS_LIMIT: i64 = 16_384;
+/// How long a start waits for the filesystem of a `hostPath` or a claim to answer; then the Pod is told `FailedMount`, and tries again.
+pub const HOST_PATH_TIMEOUT: Duration = Duration::from_secs(10);
+/// Such paths that are waited for at one time, each by a thread; Pods with further ones wait.
+pub const UNANSWERED_HOST_PATHS: usize = 1024;
 /// Most images that a Node's status names, the largest first, as upstream.
 pub const TOLD_IMAGES: usize = 50;
 /// Most names of one of them, as upstream.

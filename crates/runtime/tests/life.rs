@@ -414,6 +414,38 @@ async fn removal_ends_containers_and_those_who_wait_learn_it() {
     node.finish(&["p"]).await;
 }
 
+/// A namespace's first process does not end while one from outside is not reaped, just as when one waits for a dead server of files. There
+/// is one thread for work that blocks: another container would have none, if the removal kept it.
+#[test]
+fn a_container_that_cannot_be_killed_keeps_no_thread() {
+    needs_root!();
+    let threads = tokio::runtime::Builder::new_current_thread().max_blocking_threads(1).enable_all().build().unwrap();
+    threads.block_on(async {
+        let node = Node::new("stuck");
+        node.sandbox("stuck", false).await;
+        let spec = node.container("stuck", "sleeper", &["sleep", "100000"]);
+        node.runtime.start_container(&spec).await.unwrap();
+        let directory = Directories::new(node.root.join("runtime")).container(&spec.sandbox, &spec.id).unwrap();
+        let running: records::Running = records::read(&directory.join(records::RUNNING)).unwrap().unwrap();
+        let namespace = fs::File::open(format!("/proc/{}/ns/pid", running.init.pid)).unwrap();
+        let visit = move || {
+            nix::sched::setns(namespace, nix::sched::CloneFlags::CLONE_NEWPID).unwrap();
+            std::process::Command::new("true").spawn()
+        };
+        let mut visitor = std::thread::spawn(visit).join().unwrap().unwrap();
+        let runtime = node.runtime.clone();
+        let removal = tokio::spawn(async move { runtime.remove_sandbox("stuck").await });
+        tokio::task::yield_now().await;
+        node.sandbox("other", false).await;
+        assert_eq!(node.shell("other", "c", "echo alive").await.1, "alive\n");
+        let gave_up = removal.is_finished();
+        visitor.wait().unwrap();
+        assert!(!gave_up);
+        removal.await.unwrap().unwrap();
+        node.finish(&["stuck", "other"]).await;
+    });
+}
+
 #[tokio::test]
 async fn what_a_sandbox_uses_is_counted() {
     needs_root!();

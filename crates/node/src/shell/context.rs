@@ -13,6 +13,7 @@ use piecework_runtime::Runtime;
 use tokio::sync::{Semaphore, watch};
 
 use super::authority::Authority;
+use super::host_paths::HostPaths;
 use super::images::Images;
 use super::memory::Memory;
 use super::paths::Paths;
@@ -43,6 +44,7 @@ pub struct Context {
     pub network: Network,
     pub config_maps: SharedReads<Option<Arc<ConfigMap>>>,
     pub(super) authority: Authority,
+    pub(super) host_paths: HostPaths,
     starts: Seats,
     pub pulls: Semaphore,
     /// Pods that the node asks to leave, by uid: why. Their workers look.
@@ -95,6 +97,7 @@ impl Context {
             network,
             config_maps: SharedReads::default(),
             authority: Authority::default(),
+            host_paths: HostPaths::default(),
             starts: Seats::new(CONCURRENT_STARTS),
             pulls: Semaphore::new(CONCURRENT_PULLS),
             evictions: watch::Sender::default(),

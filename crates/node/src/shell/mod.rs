@@ -16,6 +16,7 @@ pub mod follow;
 mod gate;
 pub mod handler;
 pub mod hook;
+mod host_paths;
 pub mod image;
 pub mod image_garbage;
 pub mod images;

@@ -113,6 +113,7 @@ impl PodVolumes {
             let places = places(context, pod.metadata.uid.as_deref().unwrap_or_default());
             let from = Origin { pod, facts: &context.facts, sources: &fetched, taken: Taken::default() };
             let preparations = preparations(spec, &own, &from, &places)?;
+            context.host_paths.answer(&preparations).await?;
             let (volumes, memory) = (Arc::clone(self), context.memory.clone());
             let made = disk::work(move || volumes.make(&memory, &places.files, &preparations));
             made.await.map_err(ConfigError)??;

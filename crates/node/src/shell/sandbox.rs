@@ -60,9 +60,10 @@ async fn remove_files(context: &Context, uid: &str) -> io::Result<()> {
     let (volumes, files, record) = (context.paths.volumes(uid), context.paths.files(uid), context.paths.record(uid));
     let memory = context.memory.clone();
     let last = memory.remove(&files)?;
-    // What lies in memory is small: handing it to another thread would cost more than the work.
-    if !last && !volumes.exists() {
-        return records::remove(&record);
+    // What lies in memory is small: handing it to another thread would cost more than the work. The disk is only looked at: a removal
+    // there, even of nothing, waits while it stands still.
+    if !last && !volumes.exists() && !record.exists() {
+        return Ok(());
     }
     let remove = move || {
         volume::remove_all(&volumes)?;

@@ -150,6 +150,7 @@ async fn try_start(
         target => target.and_then(|target| target.id),
     };
     let (specification, plan) = container_spec(&ingredients).map_err(refusal)?;
+    context.host_paths.answer(&plan.preparations).await.map_err(refusal)?;
     let logs = context.paths.container_logs(pod, &container.name);
     let oldest = attempt.saturating_sub(LOGS_OF_EARLIER_RUNS);
     let (memory, files) = (context.memory.clone(), context.paths.files(uid));

@@ -7,7 +7,7 @@ use std::{
     cmp::Reverse,
     collections::BTreeMap,
     fs,
-    os::unix::net::UnixStream,
+    os::{fd::OwnedFd, unix::net::UnixStream},
     path::Path,
     sync::{Arc, MutexGuard, PoisonError},
     time::Duration,
@@ -31,6 +31,8 @@ use crate::{ContainerSpec, ContainerState, ContainerStatus, Error, Exit, Sandbox
 
 /// How long a shim may take until its container runs or has failed to. After that it is killed and the container counts as lost.
 const START_TIMEOUT: Duration = Duration::from_secs(120);
+/// How long the removal of a sandbox waits for a container that it has killed; then it fails, and may be tried again.
+const KILLED_CONTAINER_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The start error of a container whose shim ended before it could do anything.
 const SHIM_VANISHED: &str = "the shim ended before it started the container: see spawner.log in the runtime's directory";
@@ -265,17 +267,41 @@ impl Shared {
     }
 
     /// Ends all containers of a sandbox and removes it. When this returns none of its processes is left and its id is free; its directory,
-    /// namespaces, cgroups and address follow. Blocks.
-    pub(super) fn remove(self: &Arc<Self>, id: &str) -> Result<(), Error> {
-        let directory = self.directories.sandbox(id)?;
-        if !directory.exists() {
+    /// namespaces, cgroups and address follow.
+    pub(super) async fn remove(self: &Arc<Self>, id: &str) -> Result<(), Error> {
+        let step = |first_kill| {
+            let (shared, id) = (Arc::clone(self), id.to_owned());
+            super::blocking(move || shared.remove_or_kill(&id, first_kill))
+        };
+        let dying = step(true).await?;
+        if dying.is_empty() {
             return Ok(());
         }
+        // Without a thread: what waits for a filesystem that does not answer cannot be killed, and there may be hundreds.
+        for (container, first_process) in dying {
+            let stuck = |_| Error::Failed(format!("container {container} was killed and does not end: does a filesystem not answer?"));
+            let ended = tokio::time::timeout(KILLED_CONTAINER_TIMEOUT, process::ended(first_process)).await.map_err(stuck)?;
+            ended.context(|| format!("wait for container {container}"))?;
+        }
+        step(false).await.map(drop)
+    }
+
+    /// `first_kill`: containers that run are only killed, and the sandbox stays. Out: these, with their first processes. Blocks.
+    fn remove_or_kill(self: &Arc<Self>, id: &str, first_kill: bool) -> Result<Vec<(String, OwnedFd)>, Error> {
+        let directory = self.directories.sandbox(id)?;
+        if !directory.exists() {
+            return Ok(Vec::new());
+        }
+        let (ended, others) = ended_and_others(&directory)?;
+        let mut dying = Vec::new();
+        for place in others.iter().filter(|_| first_kill) {
+            dying.extend(place.kill()?.map(|first_process| (place.intent.spec.id.clone(), first_process)));
+        }
+        if !dying.is_empty() {
+            return Ok(dying);
+        }
         let record = sandbox::record(&directory)?;
-        let exits = match ended_and_others(&directory)? {
-            (exits, others) if others.is_empty() => exits,
-            _ => end_all(self.machine(), &directory, true)?,
-        };
+        let exits = if others.is_empty() { ended } else { end_all(self.machine(), &directory, true)? };
         for (container, exit) in exits {
             // For those who wait: the record is about to go.
             if let Some((_, kept)) = self.waiters().get_mut(&container) {
@@ -288,7 +314,7 @@ impl Shared {
         self.index().retain(|_, sandbox| sandbox != id);
         // A closed channel belongs to a shim that is gone.
         self.reports().retain(|_, reports| reports.has_changed().is_ok());
-        Ok(())
+        Ok(Vec::new())
     }
 }
 

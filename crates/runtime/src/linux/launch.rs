@@ -219,6 +219,14 @@ impl Place {
         Ok(read::<Running>(&self.directory, records::RUNNING)?.map(|running| running.init))
     }
 
+    /// Kills the first process. Out: what becomes readable when it has ended; `None`: there is none.
+    pub fn kill(&self) -> Result<Option<OwnedFd>, Error> {
+        let step = || format!("kill container {}", self.intent.spec.id);
+        let Some(handle) = self.first_process()?.map(|first| first.open()).transpose().context(step)?.flatten() else { return Ok(None) };
+        process::send_signal(handle.as_fd(), libc::SIGKILL).context(step)?;
+        Ok(Some(handle))
+    }
+
     /// Signals the first process; nothing happens if it has ended.
     pub fn signal(&self, signal: i32) -> Result<(), Error> {
         if let Some(running) = read::<Running>(&self.directory, records::RUNNING)? {

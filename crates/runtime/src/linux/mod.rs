@@ -215,8 +215,7 @@ impl Runtime for LinuxRuntime {
     async fn remove_sandbox(&self, id: &str) -> Result<(), Error> {
         let sandbox = self.shared.locks.sandbox(id);
         let _alone = sandbox.write().await;
-        let (shared, id) = (self.shared.clone(), id.to_owned());
-        blocking(move || shared.remove(&id)).await
+        self.shared.remove(id).await
     }
 
     async fn start_container(&self, spec: &ContainerSpec) -> Result<ContainerStatus, Error> {
