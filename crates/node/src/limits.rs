@@ -45,8 +45,14 @@ pub const CROWDED_STATUS_DELAY: Duration = Duration::from_secs(1);
 
 /// Sandboxes and containers being created at one time on this node; more wait their turn.
 pub const CONCURRENT_STARTS: usize = 16;
-/// Images being pulled at one time on this node.
-pub const CONCURRENT_PULLS: usize = 4;
+/// How long one of these counts. What takes longer waits for something, perhaps for ever, and the next one begins beside it.
+pub const START_TURN: Duration = Duration::from_secs(2);
+/// Pulls at one time on this node.
+pub const CONCURRENT_PULLS: usize = 16;
+/// Those of them from one registry.
+pub const CONCURRENT_PULLS_OF_REGISTRY: usize = 8;
+/// Those of them for one image, which share its download.
+pub const CONCURRENT_PULLS_OF_IMAGE: usize = 4;
 
 /// How long the certificate of the cluster's authority is not read again for the next Pod.
 pub const AUTHORITY_AGE: Duration = Duration::from_secs(1);

@@ -5,12 +5,11 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use k8s_openapi::api::core::v1::{ConfigMap, Pod};
+use k8s_openapi::api::core::v1::ConfigMap;
 use piecework_client::clock::Clock;
 use piecework_client::recorder::Recorder;
-use piecework_fairness::{Seat, Seats, name};
 use piecework_runtime::Runtime;
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::watch;
 
 use super::authority::Authority;
 use super::host_paths::HostPaths;
@@ -19,8 +18,8 @@ use super::memory::Memory;
 use super::paths::Paths;
 use super::shared_reads::SharedReads;
 use super::status_delay::NewPods;
+use super::turns::Turns;
 use crate::Options;
-use crate::limits::{CONCURRENT_PULLS, CONCURRENT_STARTS};
 use crate::machine::facts::Facts;
 use crate::network::ready::Network;
 use crate::pod::observed::Evicted;
@@ -45,8 +44,7 @@ pub struct Context {
     pub config_maps: SharedReads<Option<Arc<ConfigMap>>>,
     pub(super) authority: Authority,
     pub(super) host_paths: HostPaths,
-    starts: Seats,
-    pub pulls: Semaphore,
+    pub(super) turns: Turns,
     /// Pods that the node asks to leave, by uid: why. Their workers look.
     pub evictions: watch::Sender<BTreeMap<String, Evicted>>,
     /// New Pods of which nothing was told yet.
@@ -55,13 +53,6 @@ pub struct Context {
     pub pressures: watch::Sender<Pressures>,
     /// Pods that the node takes.
     pub max_pods: u32,
-}
-
-/// What a node makes only so many of at a time.
-#[derive(Clone, Copy, Hash)]
-pub enum Making {
-    Sandbox,
-    Container,
 }
 
 impl Context {
@@ -98,20 +89,12 @@ impl Context {
             config_maps: SharedReads::default(),
             authority: Authority::default(),
             host_paths: HostPaths::default(),
-            starts: Seats::new(CONCURRENT_STARTS),
-            pulls: Semaphore::new(CONCURRENT_PULLS),
+            turns: Turns::default(),
             evictions: watch::Sender::default(),
             new_pods: NewPods::default(),
             pressures: watch::Sender::default(),
             max_pods: options.max_pods,
         }
-    }
-
-    /// To be held while it is made. A node may have a thousand Pods that wait: namespaces take turns, and within each the priority classes.
-    /// So do sandboxes and containers, or no container would start before the last of those Pods has its sandbox.
-    pub async fn turn_to_make(&self, pod: &Pod, what: Making) -> Seat {
-        let class = pod.spec.as_ref().and_then(|spec| spec.priority_class_name.as_deref());
-        self.starts.take(&[name(&pod.metadata.namespace), name(class), name(what)]).await
     }
 
     /// The Pod has to leave this node.

@@ -68,8 +68,7 @@ pub async fn ensure(context: &Context, pod: &Pod, container: &Container) -> Obse
 }
 
 async fn pull(context: &Context, pod: &Pod, container: &Container, reference: &str, always: bool) -> Result<Image, Error> {
-    // The semaphore is never closed; without a permit the pull would only be less orderly.
-    let _permit = context.pulls.acquire().await.ok();
+    let _turn = context.turns.to_pull(reference).await;
     // Another Pod may have brought it while this one waited.
     if !always && let Some(image) = context.images.get(reference).await? {
         return Ok(image);

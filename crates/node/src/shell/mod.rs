@@ -39,6 +39,7 @@ pub mod start;
 mod status_delay;
 #[cfg(test)]
 mod tests;
+mod turns;
 pub mod usage;
 pub mod volume;
 pub mod worker;

@@ -8,16 +8,16 @@ use std::path::PathBuf;
 use k8s_openapi::api::core::v1::Pod;
 use piecework_runtime::{Error, resolver};
 
-use super::context::{Context, Making};
+use super::context::Context;
 use super::paths::uid_of_log_directory;
+use super::turns::Making;
 use super::{disk, events, records, volume};
 use crate::pod::observed::Observation;
 use crate::resolve::{dns, sandbox::sandbox_spec};
 
 /// Namespaces, network, cgroup.
 pub async fn create(context: &Context, pod: &Pod) -> Observation {
-    let _turn = context.turn_to_make(pod, Making::Sandbox).await;
-    match make(context, pod).await {
+    match context.turns.make(pod, Making::Sandbox, make(context, pod)).await {
         Ok(ip) => Observation::SandboxReady { ip },
         Err(message) => {
             events::warning(context, pod, None, "FailedCreatePodSandBox", format!("Failed to create pod sandbox: {message}"));

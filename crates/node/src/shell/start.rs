@@ -10,8 +10,9 @@ use k8s_openapi::api::core::v1::{Container, Pod};
 use piecework_client::complaint::plain;
 use piecework_runtime::{ContainerSpec, ContainerState, ContainerStatus};
 
-use super::context::{Context, Making};
+use super::context::Context;
 use super::pod_volumes::{PodVolumes, places};
+use super::turns::Making;
 use super::{disk, events, follow, sources};
 use crate::limits::LOGS_OF_EARLIER_RUNS;
 use crate::pod::attempt::AttemptState;
@@ -160,7 +161,7 @@ async fn try_start(
         logs_made.map_err(|error| create(format!("{}: {error}", logs.display())))
     });
     prepared.await.map_err(create)??;
-    let _turn = context.turn_to_make(pod, Making::Container).await;
     let specification = ContainerSpec { sees_processes_of, ..specification };
-    context.runtime.start_container(&specification).await.map_err(|error| create(error.to_string()))
+    let started = context.turns.make(pod, Making::Container, context.runtime.start_container(&specification));
+    started.await.map_err(|error| create(error.to_string()))
 }
