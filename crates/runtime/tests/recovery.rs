@@ -13,7 +13,10 @@ use std::{
     process::{Child, Command, Stdio},
 };
 
-use piecework_runtime::{ContainerState, Error, Mount, Runtime, linux::LinuxRuntime};
+use piecework_runtime::{
+    ContainerState, Error, Mount, Runtime,
+    linux::{LinuxRuntime, process::ProcessIdentity, records},
+};
 use support::{Node, container, needs_root, options, sandbox};
 
 const STAND_IN: &str = "RUNTIME_TEST_AGENT_ROOT";
@@ -311,6 +314,33 @@ async fn what_may_have_run_before_a_reboot_is_lost_and_not_run_again() {
     assert!(support::exited(&node.runtime.start_container(&spec).await.unwrap()).lost);
     assert_eq!(fs::read_to_string(root.join("volume/runs")).unwrap(), "ran\nran\n");
     assert!(!intents.join("torn.json").exists());
+    node.finish(&["p"]).await;
+}
+
+/// A process that does nothing stands for a shim whose container's program lies on a filesystem that does not answer.
+#[tokio::test]
+async fn a_start_that_hangs_hides_no_other_container_and_is_not_made_twice() {
+    needs_root!();
+    let root = prepare("hanging");
+    let node = reopen(&root).await;
+    node.sandbox("p", false).await;
+    let mut spec = long(&root);
+    spec.args = vec!["sh".into(), "-c".into(), "echo ran >> /v/runs".into()];
+    node.run(&spec).await;
+    let containers = root.join("runtime/live/sandboxes/p/containers");
+    let intent = fs::read_to_string(containers.join(&spec.id).join(records::CONTAINER)).unwrap();
+    // Before the other one, by name.
+    let other = std::mem::replace(&mut spec.id, "p-hangs-0".into());
+    let directory = containers.join(&spec.id);
+    fs::create_dir(&directory).unwrap();
+    fs::write(directory.join(records::CONTAINER), intent.replace(&other, &spec.id)).unwrap();
+    let mut shim = Command::new("cat").stdin(Stdio::piped()).spawn().unwrap();
+    records::claim(&directory.join(records::SHIM), &records::Claim::Shim(ProcessIdentity::of(shim.id() as i32).unwrap())).unwrap();
+    let node = reopen(&root).await;
+    assert_eq!(Vec::from_iter(node.runtime.list().await.unwrap()[0].containers.keys()), [&other]);
+    shim.wait().unwrap();
+    assert!(matches!(node.runtime.start_container(&spec).await.unwrap().state, ContainerState::Exited(exit) if exit.lost));
+    assert_eq!(fs::read_to_string(root.join("volume/runs")).unwrap(), "ran\n");
     node.finish(&["p"]).await;
 }
 

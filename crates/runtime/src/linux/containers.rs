@@ -26,11 +26,14 @@ use super::{
     shared_memory,
 };
 use piecework_removal::remove_tree;
+use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::{ContainerSpec, ContainerState, ContainerStatus, Error, Exit, SandboxStatus, error::Context as _};
 
 /// How long a shim may take until its container runs or has failed to. After that it is killed and the container counts as lost.
 const START_TIMEOUT: Duration = Duration::from_secs(120);
+/// How long a look at containers waits for all that are being started, by an earlier process as a rule.
+const STARTING_PATIENCE: Duration = Duration::from_secs(5);
 /// How long the removal of a sandbox waits for a container that it has killed; then it fails, and may be tried again.
 const KILLED_CONTAINER_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -51,6 +54,11 @@ impl Shared {
         let directory = self.directories.container(&spec.sandbox, &spec.id)?;
         let (place, mut state, begun) = match Place::open(directory)? {
             Some(place) => {
+                // An earlier process began it, and took its time limit along.
+                match timeout(START_TIMEOUT, place.start_is_over()).await {
+                    Ok(over) => over?,
+                    Err(_) => place.give_up_start()?,
+                }
                 let state = place.settle(&self.layout).await?;
                 (place, state, None)
             }
@@ -97,7 +105,7 @@ impl Shared {
                 }
             };
             let mut reports = launch::follow(report, self.spawner.idle())?;
-            match tokio::time::timeout(START_TIMEOUT, reports.changed()).await {
+            match timeout(START_TIMEOUT, reports.changed()).await {
                 Ok(Ok(())) => {
                     self.reports().insert(place.intent.spec.id.clone(), reports);
                 }
@@ -235,26 +243,28 @@ impl Shared {
 
     /// All sandboxes with their settled containers.
     pub(super) async fn list(&self) -> Result<Vec<SandboxStatus>, Error> {
-        let mut all = Vec::new();
+        let (mut all, begun) = (Vec::new(), Instant::now());
         for id in names(&self.directories.sandboxes())? {
             let lock = self.locks.sandbox(&id);
             let _stays = lock.read().await;
             if let Some(record) = sandbox::record(&self.directories.sandbox(&id)?)? {
-                all.push(self.status(&record).await?);
+                all.push(self.status(&record, begun).await?);
             }
         }
         Ok(all)
     }
 
-    /// The sandbox with its containers; one that is just being started by this process is not there yet.
-    pub(super) async fn status(&self, record: &SandboxRecord) -> Result<SandboxStatus, Error> {
+    /// The sandbox with its containers; one that is just being started by this process is not there yet, nor one whose start still hangs
+    /// `STARTING_PATIENCE` after the look has `begun`. `start` finds both.
+    pub(super) async fn status(&self, record: &SandboxRecord, begun: Instant) -> Result<SandboxStatus, Error> {
         let mut containers = BTreeMap::new();
         for id in names(&self.directories.containers(&record.spec.id)?)? {
             let lock = self.locks.container(&id);
             let Ok(_nobody_starts_it) = lock.try_write() else { continue };
-            if let Some(place) = Place::open(self.directories.container(&record.spec.id, &id)?)?
-                && let Some(state) = place.settle(&self.layout).await?
-            {
+            let Some(place) = Place::open(self.directories.container(&record.spec.id, &id)?)? else { continue };
+            let Ok(over) = timeout_at(begun + STARTING_PATIENCE, place.start_is_over()).await else { continue };
+            over?;
+            if let Some(state) = place.settle(&self.layout).await? {
                 containers.insert(id, status_of(&place, state));
             }
         }
@@ -280,7 +290,7 @@ impl Shared {
         // Without a thread: what waits for a filesystem that does not answer cannot be killed, and there may be hundreds.
         for (container, first_process) in dying {
             let stuck = |_| Error::Failed(format!("container {container} was killed and does not end: does a filesystem not answer?"));
-            let ended = tokio::time::timeout(KILLED_CONTAINER_TIMEOUT, process::ended(first_process)).await.map_err(stuck)?;
+            let ended = timeout(KILLED_CONTAINER_TIMEOUT, process::ended(first_process)).await.map_err(stuck)?;
             ended.context(|| format!("wait for container {container}"))?;
         }
         step(false).await.map(drop)

@@ -117,6 +117,15 @@ impl Place {
         recorded_exit(&self.directory)
     }
 
+    /// Returns when no shim is starting the container: at once as a rule, and never while its program lies on a filesystem that does not
+    /// answer. Changes nothing.
+    pub async fn start_is_over(&self) -> Result<(), Error> {
+        while let Seen::Starting(shim) = self.look()? {
+            self.news(&shim).await?;
+        }
+        Ok(())
+    }
+
     /// The state, once it is certain: waits for a shim that is starting, ends what lost its shim. `None`: no shim has claimed the
     /// container, so nothing of it has run.
     pub async fn settle(&self, layout: &Layout) -> Result<Option<ContainerState>, Error> {

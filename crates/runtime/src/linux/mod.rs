@@ -209,7 +209,7 @@ impl Runtime for LinuxRuntime {
             sandbox::create(shared.machine(), &spec)
         })
         .await?;
-        self.shared.status(&record).await
+        self.shared.status(&record, tokio::time::Instant::now()).await
     }
 
     async fn remove_sandbox(&self, id: &str) -> Result<(), Error> {
