@@ -6,7 +6,7 @@
 
 use std::{
     fs,
-    os::unix::fs::symlink,
+    os::{fd::AsFd, unix::fs::symlink},
     path::{Path, PathBuf},
     process::Command,
     sync::{Arc, OnceLock},
@@ -14,7 +14,11 @@ use std::{
 
 use piecework_runtime::{
     ContainerSpec, ContainerState, ContainerStatus, Exit, Runtime, SandboxSpec,
-    linux::{LinuxOptions, LinuxRuntime, cni::Places},
+    linux::{
+        LinuxOptions, LinuxRuntime,
+        cni::Places,
+        process::{pidfd_open, wait_ended},
+    },
 };
 
 const BASE: &str = "/tmp/runtime";
@@ -165,7 +169,15 @@ pub fn traces(root: &Path) -> Vec<String> {
         let process = trace.strip_prefix("process ").and_then(|rest| rest.split(' ').next()).unwrap_or_default();
         std::iter::successors(parent(process), |process| parent(process)).take(2).any(|above| above == std::process::id().to_string())
     };
-    piecework_runtime::linux::traces::of(&directories).into_iter().filter(|trace| !of_open_runtime(trace)).collect()
+    // Nobody waits for a shim that was sent away: it may be ending just now.
+    let ends = |trace: &String| {
+        let process = trace.strip_prefix("process ").and_then(|rest| rest.split(' ').next()?.parse().ok());
+        process.is_some_and(|process| match pidfd_open(process) {
+            Ok(handle) => wait_ended(handle.as_fd(), 5_000).unwrap(),
+            Err(error) => error.raw_os_error() == Some(libc::ESRCH),
+        })
+    };
+    piecework_runtime::linux::traces::of(&directories).into_iter().filter(|trace| !of_open_runtime(trace) && !ends(trace)).collect()
 }
 
 pub fn sandbox(id: &str, own_network: bool) -> SandboxSpec {
