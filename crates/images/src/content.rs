@@ -60,6 +60,11 @@ pub struct Content {
     limits: UnpackLimits,
 }
 
+/// Nobody adds content while this lives.
+pub struct Alone {
+    _lock: File,
+}
+
 /// While it lives no garbage is collected, so blobs without a reference stay.
 #[derive(Debug)]
 pub struct Adding {
@@ -380,26 +385,34 @@ impl Content {
     pub fn collect_garbage(&self) -> Result<(), Error> {
         let lock = self.lock_file("content.lock")?;
         lock.lock().map_err(|e| Error::io("lock the image store", e))?;
-        self.remove_unreachable().map(drop)
+        self.remove_unreachable(&Alone { _lock: lock }).map(drop)
     }
 
     /// The same, but nothing goes while somebody is adding. Returns how many blobs and layers went.
     pub fn collect_idle_garbage(&self) -> Result<usize, Error> {
-        let lock = self.lock_file("content.lock")?;
-        if lock.try_lock().is_err() {
-            return Ok(0);
-        }
-        self.remove_unreachable()
+        self.alone()?.map_or(Ok(0), |alone| self.remove_unreachable(&alone))
     }
 
-    /// Only for who has the lock of the content for themselves.
-    fn remove_unreachable(&self) -> Result<usize, Error> {
+    /// None: somebody is adding.
+    pub fn alone(&self) -> Result<Option<Alone>, Error> {
+        let lock = self.lock_file("content.lock")?;
+        Ok(lock.try_lock().is_ok().then_some(Alone { _lock: lock }))
+    }
+
+    pub fn remove_unreachable(&self, _alone: &Alone) -> Result<usize, Error> {
         let mut removed = 0;
         let mut blobs: BTreeSet<String> = BTreeSet::new();
         let mut layers: BTreeSet<String> = BTreeSet::new();
         for named in self.references()?.references.values() {
-            // A manifest that cannot be read reaches nothing; what it had is rubbish.
-            let Ok((manifest, configuration)) = self.manifest(&named.manifest) else { continue };
+            let (manifest, configuration) = match self.manifest(&named.manifest) {
+                Ok(found) => found,
+                // That may pass, and an imported image cannot be had again.
+                Err(Error::Io { context, source }) if source.kind() != std::io::ErrorKind::NotFound => {
+                    return Err(Error::io(context, source));
+                }
+                // One that is damaged reaches nothing; what it had is rubbish.
+                Err(_) => continue,
+            };
             blobs.insert(hex_of(&named.manifest)?.to_string());
             blobs.insert(hex_of(&manifest.config.digest)?.to_string());
             for layer in &manifest.layers {
@@ -417,7 +430,10 @@ impl Content {
                     continue;
                 }
                 // Containers lock the layers that they run on (see the runtime's shim). A blob, or rubbish, is nobody's.
-                let layer = File::open(entry.path().join(LAYER_FILES)).ok();
+                let layer = match File::open(entry.path().join(LAYER_FILES)) {
+                    Err(error) if matches!(error.kind(), std::io::ErrorKind::NotFound | std::io::ErrorKind::NotADirectory) => None,
+                    opened => Some(opened.map_err(|e| Error::io(format!("open {}", entry.path().display()), e))?),
+                };
                 if layer.as_ref().is_some_and(|layer| layer.try_lock().is_err()) {
                     continue;
                 }

@@ -10,6 +10,8 @@ use base64::Engine;
 use serde::Deserialize;
 use sha2::{Digest, Sha256};
 
+use crate::limits::MAX_LOGINS;
+
 #[derive(Deserialize, Default)]
 struct DockerConfig {
     #[serde(default)]
@@ -99,7 +101,7 @@ impl Keyring {
         }
     }
 
-    /// What to try for an image, the most specific first; each pair once. Empty: nobody is known there.
+    /// What to try for an image, the most specific first; each pair once, [`MAX_LOGINS`] at most. Empty: nobody is known there.
     pub fn candidates(&self, registry: &str, repository: &str) -> Vec<(String, String)> {
         let mut found: Vec<&Entry> = self.entries.iter().filter(|entry| entry.matches(registry, repository)).collect();
         // Stable: among equally specific ones the order of the documents stays.
@@ -107,7 +109,7 @@ impl Keyring {
         let mut pairs = Vec::new();
         for entry in found {
             let pair = (entry.user.clone(), entry.password.clone());
-            if !pairs.contains(&pair) {
+            if pairs.len() < MAX_LOGINS && !pairs.contains(&pair) {
                 pairs.push(pair);
             }
         }
@@ -152,15 +154,11 @@ impl Entry {
 
 /// `*` stands for any text within one part of a host name.
 fn part_matches(pattern: &str, text: &str) -> bool {
-    match pattern.split_once('*') {
-        None => pattern == text,
-        Some((before, after)) => {
-            text.starts_with(before)
-                && (0..=text.len() - before.len())
-                    .filter_map(|skipped| text.get(before.len() + skipped..))
-                    .any(|rest| part_matches(after, rest))
-        }
-    }
+    let Some((first, others)) = pattern.split_once('*') else { return pattern == text };
+    let (between, last) = others.rsplit_once('*').unwrap_or(("", others));
+    let inner = text.strip_prefix(first).and_then(|rest| rest.strip_suffix(last));
+    // The earliest place of each piece leaves the most for the next, so none has to be tried again.
+    inner.and_then(|inner| between.split('*').try_fold(inner, |rest, piece| Some(rest.split_once(piece)?.1))).is_some()
 }
 
 /// Host and path of a key, which may be a URL, and may name the API's version.
@@ -179,6 +177,23 @@ fn place(key: &str) -> (String, String) {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
+
+    #[test]
+    fn stars_stand_for_any_text() {
+        let (stars, almost) = ("*".repeat(500_000), "a*".repeat(40) + "b*");
+        for (pattern, text, expected) in [
+            ("*", "", true),
+            ("eu-*", "eu-west", true),
+            ("*-west", "eu-east", false),
+            ("a*a", "a", false),
+            ("a*b*c*d", "acbcd", true),
+            ("a*b*c*d", "acbd", false),
+            (&stars, "docker", true),
+            (&almost, &"a".repeat(60), false),
+        ] {
+            assert_eq!(part_matches(pattern, text), expected, "{pattern:.20} {text}");
+        }
+    }
 
     #[test]
     fn the_most_specific_is_tried_first() {

@@ -67,7 +67,7 @@ pub struct DockerImage {
 
 #[derive(Debug, Clone, Deserialize)]
 pub struct Configuration {
-    #[serde(default)]
+    #[serde(default, deserialize_with = "in_any_case")]
     pub config: Option<RunConfig>,
     pub rootfs: RootFs,
 }
@@ -95,6 +95,16 @@ pub struct RunConfig {
     /// A set: the values are empty objects.
     #[serde(default)]
     pub volumes: Option<BTreeMap<String, serde_json::Value>>,
+}
+
+/// Runtimes in Go take keys in any case, so images that people describe by hand (Nix) have small letters too.
+fn in_any_case<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<Option<RunConfig>, D::Error> {
+    const KEYS: [&str; 7] = ["Entrypoint", "Cmd", "Env", "WorkingDir", "User", "StopSignal", "Volumes"];
+    let Some(given) = Option::<serde_json::Map<String, serde_json::Value>>::deserialize(deserializer)? else { return Ok(None) };
+    let known = given
+        .into_iter()
+        .filter_map(|(key, value)| Some(((*KEYS.iter().find(|known| known.eq_ignore_ascii_case(&key))?).to_owned(), value)));
+    RunConfig::deserialize(serde_json::Value::Object(known.collect())).map(Some).map_err(serde::de::Error::custom)
 }
 
 impl Configuration {
@@ -246,5 +256,12 @@ mod tests {
         }
         assert!(parse_configuration(br#"{"rootfs":{"diff_ids":["sha256:x"]}}"#, 1).is_err());
         assert!(parse_configuration(br#"{"rootfs":{"diff_ids":[]}}"#, 1).is_err());
+    }
+
+    #[test]
+    fn keys_of_a_configuration_may_have_any_case() {
+        let text = br#"{"config": {"Env": ["A=1"], "env": ["A=1"], "user": "7", "Labels": null}, "rootfs": {"diff_ids": []}}"#;
+        let config = parse_configuration(text, 0).unwrap().image_config();
+        assert_eq!((config.user.as_str(), config.env.len()), ("7", 1));
     }
 }

@@ -7,6 +7,7 @@ mod beneath;
 mod compression;
 mod content;
 pub mod credentials;
+mod distribution;
 mod document;
 mod empty;
 pub mod host;
@@ -16,6 +17,7 @@ pub mod limits;
 mod lower;
 mod pull;
 pub mod reference;
+mod refusal;
 mod sparse;
 #[cfg(test)]
 mod tests;
@@ -225,8 +227,23 @@ impl ImageStore {
         Ok(found)
     }
 
-    /// Removes a reference, or all references of an id, and the content nobody names any more.
+    /// Removes a reference, or all references of an id, and the content nobody names any more. Waits for all pulls and imports.
     pub async fn remove(&self, reference: &str) -> Result<(), Error> {
+        self.forget(reference).await?;
+        let content = self.content.clone();
+        pull::blocking(move || content.collect_garbage()).await
+    }
+
+    /// The same, unless somebody pulls or imports: then nothing happens. Returns whether it is gone.
+    pub async fn remove_if_idle(&self, reference: &str) -> Result<bool, Error> {
+        let content = self.content.clone();
+        let Some(alone) = pull::blocking(move || content.alone()).await? else { return Ok(false) };
+        self.forget(reference).await?;
+        let content = self.content.clone();
+        pull::blocking(move || content.remove_unreachable(&alone)).await.map(|_| true)
+    }
+
+    async fn forget(&self, reference: &str) -> Result<(), Error> {
         let (content, wanted) = (self.content.clone(), reference.to_string());
         pull::blocking(move || {
             let index = content.references()?;
@@ -240,8 +257,7 @@ impl ImageStore {
                     index.references.retain(|_, named| !manifests.contains(&named.manifest));
                 }
                 true
-            })?;
-            content.collect_garbage()
+            })
         })
         .await
     }

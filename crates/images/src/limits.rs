@@ -8,6 +8,16 @@ use std::time::Duration;
 pub const MAX_MANIFEST_BYTES: u64 = 4 << 20;
 /// Bytes of an image configuration.
 pub const MAX_CONFIG_BYTES: u64 = 8 << 20;
+/// Bytes of the answer that holds a registry's token.
+pub const MAX_TOKEN_BYTES: u64 = 1 << 20;
+/// Bytes of a registry's refusal; of a longer one only the status is told.
+pub const MAX_REFUSAL_BYTES: u64 = 16 << 10;
+/// Redirections that are followed for one request.
+pub const MAX_REDIRECTIONS: usize = 10;
+/// Logins that one pull tries at one host, the most specific first.
+pub const MAX_LOGINS: usize = 32;
+/// Bytes before the content of one entry of an archive: its header, long names, attributes. They are read into memory.
+pub const MAX_ENTRY_HEADER_BYTES: u64 = 4 << 20;
 /// Layers of one image; overlay mounts take about this many lower directories in one page of options.
 pub const MAX_LAYERS: usize = 127;
 /// Depth of indexes within indexes before a manifest must be reached.
@@ -28,6 +38,8 @@ pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(15);
 pub const READ_TIMEOUT: Duration = Duration::from_secs(60);
 /// Layers that one pull downloads at the same time.
 pub const CONCURRENT_DOWNLOADS: usize = 3;
+/// Pulled images that one process unpacks at the same time.
+pub const CONCURRENT_UNPACKING: usize = 16;
 /// Requests for one blob without progress, one after the other, before a pull gives up; each goes on where the last one ended.
 pub const DOWNLOAD_TRIES: u32 = 4;
 /// Bytes of a blob beyond the last progress that are progress again.

@@ -8,7 +8,7 @@ use crate::{
     Error,
     beneath::{Beneath, explain, split},
     compression::Metered,
-    limits::{COPY_BUFFER_BYTES, MAX_XATTR_BYTES, UnpackLimits},
+    limits::{COPY_BUFFER_BYTES, MAX_ENTRY_HEADER_BYTES, MAX_XATTR_BYTES, UnpackLimits},
     lower::Lower,
     sparse::Sparse,
 };
@@ -18,6 +18,7 @@ use rustix::{
     io::Errno,
 };
 use std::{
+    cell::Cell,
     collections::BTreeMap,
     ffi::{OsStr, OsString},
     fs::File,
@@ -86,14 +87,39 @@ pub fn unpack(source: impl Read, target: &Path, purpose: Purpose, lower: &[PathB
         skipped_devices: 0,
         buffer: vec![0; COPY_BUFFER_BYTES],
     };
-    let mut archive = tar::Archive::new(Metered::new(source, limits.bytes));
+    let header_room = Cell::new(Some(MAX_ENTRY_HEADER_BYTES));
+    let mut archive = tar::Archive::new(Headers { inner: Metered::new(source, limits.bytes), room: &header_room });
     for entry in archive.entries().map_err(broken)? {
+        header_room.set(None);
         unpacker.count_entries(1)?;
-        unpacker.entry(entry.map_err(broken)?)?;
+        let mut entry = entry.map_err(broken)?;
+        unpacker.entry(&mut entry)?;
+        // What was not wanted of it is no part of the next header. It may be holes, without end.
+        let unwanted = io::copy(&mut entry.take(limits.bytes.saturating_add(1)), &mut io::sink()).map_err(broken)?;
+        unpacker.count_bytes(unwanted)?;
+        header_room.set(Some(MAX_ENTRY_HEADER_BYTES));
     }
     unpacker.finish()?;
-    let (digest, _) = archive.into_inner().finish().map_err(broken)?;
+    let (digest, _) = archive.into_inner().inner.finish().map_err(broken)?;
     Ok(Unpacked { digest, skipped_devices: unpacker.skipped_devices, depends_on_lower: unpacker.depends_on_lower })
+}
+
+/// Bounds what the library reads into memory before it gives an entry: it believes any length of a name or of attributes.
+struct Headers<'a, R> {
+    inner: R,
+    /// None while content is read.
+    room: &'a Cell<Option<u64>>,
+}
+
+impl<R: Read> Read for Headers<'_, R> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let count = self.inner.read(buffer)?;
+        if let Some(room) = self.room.get() {
+            let why = || format!("an entry of the archive has more than {MAX_ENTRY_HEADER_BYTES} bytes of names and attributes");
+            self.room.set(Some(room.checked_sub(count as u64).ok_or_else(|| io::Error::new(io::ErrorKind::FileTooLarge, why()))?));
+        }
+        Ok(count)
+    }
 }
 
 pub fn broken(source: io::Error) -> Error {
@@ -121,14 +147,14 @@ impl Unpacker {
         Ok(())
     }
 
-    fn entry<R: Read>(&mut self, mut entry: tar::Entry<'_, R>) -> Result<(), Error> {
+    fn entry<R: Read>(&mut self, entry: &mut tar::Entry<'_, R>) -> Result<(), Error> {
         let mut path = PathBuf::from(OsString::from_vec(entry.path_bytes().into_owned()));
         let kind = entry.header().entry_type();
         if matches!(kind, tar::EntryType::XGlobalHeader) {
             return Ok(());
         }
         let regular = matches!(kind, tar::EntryType::Regular | tar::EntryType::Continuous);
-        let sparse = if regular { Sparse::of(&mut entry, &path)? } else { None };
+        let sparse = if regular { Sparse::of(entry, &path)? } else { None };
         if let Some(sparse) = &sparse {
             path.clone_from(&sparse.name);
         }
@@ -136,7 +162,7 @@ impl Unpacker {
             // The root itself: only its mode, owner and time matter.
             let times = entry.header().mtime().unwrap_or(0);
             let root = self.jail.directory(Path::new("")).map_err(|e| explain(&path, "open", e))?;
-            self.attributes(&mut entry, &root, &path)?;
+            self.attributes(entry, &root, &path)?;
             self.directory_times.insert(PathBuf::new(), times);
             return Ok(());
         };
@@ -146,12 +172,12 @@ impl Unpacker {
             return self.whiteout(&parent, &name, &path);
         }
         match kind {
-            tar::EntryType::Directory => self.directory(&mut entry, &parent, &name, &clean),
+            tar::EntryType::Directory => self.directory(entry, &parent, &name, &clean),
             tar::EntryType::Regular | tar::EntryType::Continuous | tar::EntryType::GNUSparse => {
-                self.file(&mut entry, sparse.as_ref(), &parent, &name, &path)
+                self.file(entry, sparse.as_ref(), &parent, &name, &path)
             }
-            tar::EntryType::Symlink => self.symbolic_link(&entry, &parent, &name, &path),
-            tar::EntryType::Link => self.hard_link(&entry, &parent, &name, &path),
+            tar::EntryType::Symlink => self.symbolic_link(entry, &parent, &name, &path),
+            tar::EntryType::Link => self.hard_link(entry, &parent, &name, &path),
             tar::EntryType::Fifo if self.purpose == Purpose::Layer => {
                 self.make_room(&parent, &name, &path)?;
                 let mode = Mode::from_raw_mode(entry.header().mode().unwrap_or(0o644) & 0o777);

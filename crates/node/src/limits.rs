@@ -66,6 +66,10 @@ pub const LOG_END_PATIENCE: Duration = Duration::from_secs(1);
 pub const LOGS_OF_EARLIER_RUNS: u32 = 1;
 /// How often the image store is looked at for images that nobody uses (the kubelet's period).
 pub const IMAGE_COLLECTION_PERIOD: Duration = Duration::from_secs(300);
+/// Times that the removal of an image finds pulls under way before it is given up: the eviction of Pods waits for it.
+pub const IMAGE_REMOVAL_TRIES: u32 = 30;
+/// Pause between them.
+pub const IMAGE_REMOVAL_PAUSE: Duration = Duration::from_secs(1);
 /// An image is kept for so long after it was first seen, seconds (the kubelet's imageMinimumGCAge).
 pub const LEAST_IMAGE_AGE_SECONDS: i64 = 120;
 /// Percent of the disk in use from which images that nobody uses are removed (the kubelet's imageGCHighThresholdPercent).
@@ -127,6 +131,8 @@ pub const ACCEPT_RETRY: Duration = Duration::from_millis(100);
 pub const NETWORK_CHOICES: usize = 16;
 /// Pause after each change of the rules of Services: what changes meanwhile is applied together.
 pub const FORWARDING_INTERVAL: Duration = Duration::from_millis(100);
+/// How often the agent looks whether its rules are still there: a firewall that is restarted takes all away.
+pub const FORWARDING_CHECK_INTERVAL: Duration = Duration::from_secs(30);
 /// Longest pause before rules that were refused are tried again.
 pub const FORWARDING_RETRY_CAP: Duration = Duration::from_secs(30);
 /// Connections of load balancers, for one Service, that are served at one time; for one more the oldest is closed.
@@ -134,9 +140,13 @@ pub const HEALTH_CONNECTIONS: usize = 64;
 /// How long a load balancer has for its question whether a Service has Pods here.
 pub const HEALTH_PATIENCE: Duration = Duration::from_secs(5);
 /// Questions of Pods that wait for the host's resolvers at one time; more are answered with SERVFAIL.
-pub const DNS_QUESTIONS: usize = 512;
-/// TCP connections that the DNS server serves at one time; more wait.
-pub const DNS_CONNECTIONS: usize = 128;
+pub const DNS_QUESTIONS: usize = 1024;
+/// How many of them one Pod can have.
+pub const DNS_QUESTIONS_OF_A_POD: usize = 256;
+/// TCP connections that the DNS server serves at one time; more are closed.
+pub const DNS_CONNECTIONS: usize = 512;
+/// How many of them one Pod can have.
+pub const DNS_CONNECTIONS_OF_A_POD: usize = 64;
 /// A DNS connection over TCP that rests for so long is closed.
 pub const DNS_CONNECTION_IDLE: Duration = Duration::from_secs(10);
 /// Resolvers of the host that are asked, one after the other, as resolvers do (resolv.conf(5)).

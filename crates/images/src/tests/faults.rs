@@ -19,7 +19,7 @@ use std::{
 /// bcrypt of `secret`.
 const HTPASSWD: &str = "robot:$2b$04$abcdefghijklmnopqrstuu2r9OfJnfCsdneAXAGHnS4UpFFP8WIrW\n";
 
-fn keyring(address: &str, auth: &str) -> Keyring {
+pub(super) fn keyring(address: &str, auth: &str) -> Keyring {
     let mut keyring = Keyring::default();
     keyring.add_config(format!("{{\"auths\": {{\"{address}\": {auth}}}}}").as_bytes()).unwrap();
     keyring
@@ -180,7 +180,7 @@ async fn refusals_that_pass_keep_no_image_away() {
     let refuse = move |path: &str, _| {
         let again = !asked.lock().unwrap().insert(path.to_owned());
         let status = if path.ends_with(&config) { "503 Service Unavailable" } else { "401 Unauthorized" };
-        (if again || path == "/v2/" { "" } else { status }, Vec::new(), WHOLE)
+        (if again { "" } else { status }, Vec::new(), WHOLE)
     };
     let (address, _) = server(&source, manifest, Box::new(refuse));
     let store = ImageStore::open(&work.path().join("store")).unwrap();
@@ -216,6 +216,11 @@ async fn what_a_tag_leaves_behind_when_it_moves_can_go() {
     drop(adding);
     assert_eq!(store.collect_garbage().await.unwrap(), 4);
     assert!(!before.layers[0].exists() && after.layers[0].exists());
+    // Who must not wait removes nothing meanwhile.
+    let adding = store.content.adding().unwrap();
+    assert!(!store.remove_if_idle(&after.id).await.unwrap() && store.list().await.unwrap().len() == 1);
+    drop(adding);
+    assert!(store.remove_if_idle(&after.id).await.unwrap() && !after.layers[0].exists());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -234,7 +239,7 @@ async fn refusals_are_told() {
         ("500 Internal Server Error", "oops", "answered with status 500"),
         ("503 Service Unavailable", "", "answered with status 503 Service Unavailable"),
     ] {
-        let refuse = move |path: &str, _| if path == "/v2/" { ("", Vec::new(), WHOLE) } else { (status, body.as_bytes().to_vec(), WHOLE) };
+        let refuse = move |_: &str, _| (status, body.as_bytes().to_vec(), WHOLE);
         let (address, _) = server(&source, manifest.clone(), Box::new(refuse));
         let store = ImageStore::open(&work.path().join("store")).unwrap();
         let error = store.pull(&format!("{address}/a:1")).await.unwrap_err().to_string();

@@ -4,5 +4,6 @@
 mod builder;
 mod faults;
 mod import;
+mod logins;
 mod registry;
 mod unpacking;

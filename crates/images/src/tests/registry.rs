@@ -165,7 +165,6 @@ fn fixed(answers: Vec<(String, &'static str, Vec<u8>)>) -> (String, Arc<AtomicUs
             }
             let (status, media, body) = match answers.iter().find(|(p, _, _)| *p == path) {
                 Some((_, media, body)) => ("200 OK", *media, body.clone()),
-                None if path == "/v2/" => ("200 OK", "text/plain", vec![]),
                 None => ("404 Not Found", "text/plain", vec![]),
             };
             let (length, digest) = (body.len(), digest(&body));

@@ -293,3 +293,19 @@ fn damaged_archives_are_an_error() {
         assert!(matches!(error, Error::Invalid(_)), "{name}: {error}");
     }
 }
+
+#[test]
+fn a_name_without_end_is_not_read_and_content_is_no_header() {
+    use std::io::Read;
+    let mut header = tar::Header::new_gnu();
+    header.set_entry_type(tar::EntryType::GNULongName);
+    header.set_size(1 << 30);
+    header.set_cksum();
+    let target = tempfile::tempdir().unwrap();
+    let archive = header.as_bytes().chain(std::io::repeat(b'a'));
+    let error = unpack(archive, target.path(), Purpose::Layer, &[], UnpackLimits::default()).unwrap_err().to_string();
+    assert!(error.contains("bytes of names and attributes"), "{error}");
+    // Of a whiteout nobody wants the content.
+    let large = "x".repeat(crate::limits::MAX_ENTRY_HEADER_BYTES as usize + 1);
+    unpack_here(&[file("large", &large), file(".wh.gone", &large), file("last", "x")], UnpackLimits::default()).1.unwrap();
+}

@@ -16,7 +16,7 @@ use tokio::sync::Mutex;
 use super::context::Context;
 use super::disk;
 use crate::Housekeeping;
-use crate::limits::{IMAGE_COLLECTION_PERIOD, LEAST_IMAGE_AGE_SECONDS};
+use crate::limits::{IMAGE_COLLECTION_PERIOD, IMAGE_REMOVAL_PAUSE, IMAGE_REMOVAL_TRIES, LEAST_IMAGE_AGE_SECONDS};
 use crate::pod::spec;
 
 /// When images were first seen and last used, by id.
@@ -79,23 +79,28 @@ impl Collector {
         }
         remove_garbage(context).await;
         for id in candidates {
-            if used_percent(context).await? <= keeping.image_low_percent {
-                return Ok(());
+            if used_percent(context).await? <= keeping.image_low_percent || !remove(context, &id).await {
+                break;
             }
-            remove(context, &id).await;
         }
         Ok(())
     }
 
-    /// All that nobody uses goes, before a Pod has to: how many images, and pieces of earlier ones, those were.
-    pub async fn remove_unused(&self, context: &Context, pods: &Cache<Pod>) -> Result<usize, String> {
+    /// All that nobody uses goes, before a Pod has to. Waits a while for pulls to end.
+    pub async fn remove_unused(&self, context: &Context, pods: &Cache<Pod>) -> Result<(), String> {
         let mut seen = self.seen.lock().await;
-        let candidates = look(context, pods, &mut seen).await?;
-        let mut removed = remove_garbage(context).await;
-        for id in &candidates {
-            removed += usize::from(remove(context, id).await);
+        'anew: for _ in 0..IMAGE_REMOVAL_TRIES {
+            let candidates = look(context, pods, &mut seen).await?;
+            remove_garbage(context).await;
+            for id in &candidates {
+                if !remove(context, id).await {
+                    tokio::time::sleep(IMAGE_REMOVAL_PAUSE).await;
+                    continue 'anew;
+                }
+            }
+            return Ok(());
         }
-        Ok(removed)
+        Err("others are being pulled".into())
     }
 }
 
@@ -107,23 +112,21 @@ async fn look(context: &Context, pods: &Cache<Pod>, seen: &mut Seen) -> Result<V
     Ok(seen.candidates(&images, &used, now))
 }
 
-/// What no image needs any more: its tag has moved on, or its pull failed. How many pieces went.
-async fn remove_garbage(context: &Context) -> usize {
-    let removed = context.images.collect_garbage().await;
-    removed.unwrap_or_else(|error| {
+/// What no image needs any more: its tag has moved on, or its pull failed.
+async fn remove_garbage(context: &Context) {
+    if let Err(error) = context.images.collect_garbage().await {
         tracing::warn!(%error, "what no image needs any more could not be removed");
-        0
-    })
+    }
 }
 
-/// Whether it is gone. One that cannot be removed does not keep the others.
+/// Whether to go on with the next: pulls keep all images, but one that cannot be removed does not keep the others.
 async fn remove(context: &Context, id: &str) -> bool {
-    tracing::info!(id, "removing an image that nobody uses, because the disk is filling up");
-    let removed = context.images.remove(id).await;
-    if let Err(error) = &removed {
-        tracing::warn!(id, %error, "an image could not be removed");
+    match context.images.remove(id).await {
+        Ok(false) => return false,
+        Ok(true) => tracing::info!(id, "removed an image that nobody uses, because the disk is filling up"),
+        Err(error) => tracing::warn!(id, %error, "an image could not be removed"),
     }
-    removed.is_ok()
+    true
 }
 
 /// Images of containers on this machine, and of Pods that have not ended.

@@ -61,10 +61,11 @@ impl Images {
         }
     }
 
-    pub async fn remove(&self, id: &str) -> Result<(), Error> {
+    /// Out: false when pulls are under way, beside which nothing can go.
+    pub async fn remove(&self, id: &str) -> Result<bool, Error> {
         match self {
-            Images::Store(store) => store.remove(id).await,
-            Images::Runtime(runtime) => runtime.remove_image(id).await.map_err(failed),
+            Images::Store(store) => store.remove_if_idle(id).await,
+            Images::Runtime(runtime) => runtime.remove_image(id).await.map(|()| true).map_err(failed),
         }
     }
 

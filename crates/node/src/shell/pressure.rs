@@ -127,14 +127,10 @@ impl Keeper<'_> {
         if !helps {
             return Some(scarce);
         }
-        match self.images.remove_unused(&self.context, &self.pods).await {
-            Ok(0) => Some(scarce),
-            Ok(_) => self.judge().await.scarce,
-            Err(error) => {
-                tracing::warn!(error, "images could not be removed");
-                Some(scarce)
-            }
+        if let Err(error) = self.images.remove_unused(&self.context, &self.pods).await {
+            tracing::warn!(error, "images could not be removed");
         }
+        self.judge().await.scarce
     }
 
     /// Asks the first in the order to leave.

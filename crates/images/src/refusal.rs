@@ -1,0 +1,85 @@
+//! Why a registry did not give something, and what that means.
+//!
+//! In: a status with its body, or a failed request. Out: whether another login or a later try may help; a sentence for the user. Never: a
+//! request.
+
+use piecework_causes::with_causes;
+use reqwest::StatusCode;
+use serde::Deserialize;
+
+#[derive(Debug, thiserror::Error)]
+pub enum Refusal {
+    #[error(transparent)]
+    Request(#[from] reqwest::Error),
+    #[error("status {status}")]
+    Status { status: StatusCode, reason: Option<Reason> },
+    #[error("{0}")]
+    Other(String),
+}
+
+/// One of a body's `errors` (OCI distribution specification 1.1, "Error Codes").
+#[derive(Debug, Deserialize)]
+pub struct Reason {
+    code: String,
+    #[serde(default)]
+    message: String,
+}
+
+impl Refusal {
+    pub fn of_answer(status: StatusCode, body: &[u8]) -> Self {
+        #[derive(Deserialize)]
+        struct Body {
+            errors: Vec<Reason>,
+        }
+        let reason = serde_json::from_slice::<Body>(body).ok().and_then(|body| body.errors.into_iter().next());
+        Refusal::Status { status, reason }
+    }
+
+    /// Whether the same request for a blob may get it a little later. Its manifest came, so nobody is refused for good.
+    pub fn may_pass(&self) -> bool {
+        match self {
+            Refusal::Request(_) => true,
+            Refusal::Status { status, .. } => *status == StatusCode::UNAUTHORIZED || status.is_server_error() || self.is_too_many(),
+            Refusal::Other(_) => false,
+        }
+    }
+
+    /// Whether another login may do better.
+    pub fn is_denied(&self) -> bool {
+        !self.is_too_many() && self.is(&[StatusCode::UNAUTHORIZED, StatusCode::FORBIDDEN], &["UNAUTHORIZED", "DENIED"])
+    }
+
+    fn is_too_many(&self) -> bool {
+        self.is(&[StatusCode::TOO_MANY_REQUESTS], &["TOOMANYREQUESTS"])
+    }
+
+    fn is(&self, statuses: &[StatusCode], codes: &[&str]) -> bool {
+        let Refusal::Status { status, reason } = self else { return false };
+        statuses.contains(status) || reason.as_ref().is_some_and(|reason| codes.contains(&reason.code.as_str()))
+    }
+
+    /// For the user. A status comes with the words of the standard: programs such as Airflow look for them before they give a Pod up.
+    pub fn explain(&self, registry: &str) -> String {
+        match self {
+            Refusal::Request(error) if error.is_connect() => format!(
+                "the registry {registry} cannot be reached ({}); import the image instead, or name a registry that can be reached",
+                with_causes(error)
+            ),
+            Refusal::Request(error) if error.is_timeout() => format!("the registry {registry} did not answer in time (timeout)"),
+            Refusal::Request(_) | Refusal::Other(_) => with_causes(self),
+            _ if self.is_denied() => {
+                format!(
+                    "not found in the registry {registry}, or access is denied: check the name, or log in with `docker login {registry}`"
+                )
+            }
+            _ if self.is(&[StatusCode::NOT_FOUND], &["MANIFEST_UNKNOWN", "NAME_UNKNOWN"]) => "not found in the registry".to_owned(),
+            Refusal::Status { status, reason } => {
+                let words = reason.as_ref().map(|reason| format!(": {}", reason.message)).unwrap_or_default();
+                match self.is_too_many() {
+                    true => format!("the registry {registry} refuses more pulls for now ({}){words}", StatusCode::TOO_MANY_REQUESTS),
+                    false => format!("the registry {registry} answered with status {status}{words}"),
+                }
+            }
+        }
+    }
+}
