@@ -45,14 +45,21 @@ pub fn apply(kind: &Kind, object: &mut Value) {
         "Node" => node(object),
         "Namespace" => namespace(object),
         "RoleBinding" | "ClusterRoleBinding" => binding(object),
-        "Service" => service(object),
+        "Service" => {
+            service(object);
+            conditions(object);
+        }
         "Endpoints" => endpoints(object),
         "EndpointSlice" => endpoint_slice(object),
         "PriorityClass" => {
             set_text(object, "preemptionPolicy", "PreemptLowerPriority");
             set(object, "value", 0);
         }
-        "Lease" | "PodDisruptionBudget" => set(object, "spec", Map::new()),
+        "Lease" => set(object, "spec", Map::new()),
+        "PodDisruptionBudget" => {
+            set(object, "spec", Map::new());
+            conditions(object);
+        }
         "ResourceQuota" => resource_quota(object),
         "LimitRange" => limit_range(object),
         "PersistentVolumeClaim" => {
@@ -491,6 +498,13 @@ fn service(object: &mut Value) {
         set(spec, "clusterIPs", json!([address]));
         set(spec, "ipFamilies", json!(["IPv4"]));
         set_text(spec, "ipFamilyPolicy", "SingleStack");
+    }
+}
+
+fn conditions(object: &mut Value) {
+    // Upstream keeps null, which no client in Rust can read, and with it no list that the object is in.
+    for condition in object.get_mut("status").into_iter().flat_map(|status| each(status, "conditions")) {
+        set(condition, "lastTransitionTime", "1970-01-01T00:00:00Z");
     }
 }
 

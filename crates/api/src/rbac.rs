@@ -3,28 +3,43 @@
 //! In: one ClusterRole and all of them. Out: the rules it should have. Never: a role summed into itself, an order that depends on anything
 //! but names.
 
+use std::collections::BTreeSet;
+
 use piecework_json::Value;
 
 use crate::{meta, selector::LabelSelector};
 
 /// The rules of every other ClusterRole that one of the selectors matches, in the order of their names, each once. None: the role is no
-/// sum.
+/// sum. A part that is a sum itself stands for its own parts, not for the rules that it has now: in a ring they would go round for ever.
 pub fn aggregated_rules(role: &Value, all: &[&Value]) -> Option<Vec<Value>> {
-    let selectors = role["aggregationRule"]["clusterRoleSelectors"].as_array()?;
-    // One that cannot be read matches nothing (validation refuses it).
-    let selectors: Vec<LabelSelector> = selectors.iter().filter_map(|selector| LabelSelector::from_object(selector).ok()).collect();
-    let mut parts: Vec<&&Value> = all
-        .iter()
-        .filter(|other| meta::name(other) != meta::name(role) && selectors.iter().any(|selector| selector.matches(meta::labels(other))))
-        .collect();
-    parts.sort_by_key(|other| meta::name(other));
+    let (mut waiting, mut seen) = (parts(role, all)?, BTreeSet::from([meta::name(role)]));
     let mut rules: Vec<Value> = Vec::new();
-    for rule in parts.iter().flat_map(|part| part["rules"].as_array().into_iter().flatten()) {
-        if !rules.contains(rule) {
-            rules.push(rule.clone());
+    while let Some(part) = waiting.pop() {
+        if !seen.insert(meta::name(part)) {
+            continue;
+        }
+        if let Some(inner) = parts(part, all) {
+            waiting.extend(inner);
+            continue;
+        }
+        for rule in part["rules"].as_array().into_iter().flatten() {
+            if !rules.contains(rule) {
+                rules.push(rule.clone());
+            }
         }
     }
     Some(rules)
+}
+
+/// What a sum selects, the last name first.
+fn parts<'a>(role: &Value, all: &[&'a Value]) -> Option<Vec<&'a Value>> {
+    let selectors = role["aggregationRule"]["clusterRoleSelectors"].as_array()?;
+    // One that cannot be read matches nothing (validation refuses it).
+    let selectors: Vec<LabelSelector> = selectors.iter().filter_map(|selector| LabelSelector::from_object(selector).ok()).collect();
+    let mut parts = all.to_vec();
+    parts.retain(|other| selectors.iter().any(|selector| selector.matches(meta::labels(other))));
+    parts.sort_by(|left, right| meta::name(right).cmp(meta::name(left)));
+    Some(parts)
 }
 
 #[cfg(test)]
@@ -46,5 +61,8 @@ mod tests {
         assert_eq!(aggregated_rules(&sum, &[&sum, &b, &c, &other, &a]), Some(vec![json!("1"), json!("2"), json!("3")]));
         assert_eq!(aggregated_rules(&sum, &[]), Some(vec![]));
         assert_eq!(aggregated_rules(&a, &[&b]), None);
+        let ring = json!({"metadata": {"name": "ring", "labels": {"to": "also"}}, "rules": ["stale"],
+            "aggregationRule": {"clusterRoleSelectors": [{"matchLabels": {"to": "sum"}}, {"matchLabels": {"to": "no"}}]}});
+        assert_eq!(aggregated_rules(&sum, &[&sum, &ring, &a, &other]), Some(vec![json!("1"), json!("4")]));
     }
 }

@@ -144,8 +144,8 @@ fn checked(key: &str, operator: Operator, values: Vec<String>) -> Result<Require
     }
     for (index, value) in values.iter().enumerate() {
         let wrong = names::label_value(value);
-        if !wrong.is_empty() {
-            faults.push(format!("values[{index}][{key}]: Invalid value: {value:?}: {}", wrong.join("; ")));
+        if !wrong.is_empty() && faults.len() < crate::validation::MAXIMUM_REPORTED_ERRORS {
+            faults.push(format!("values[{index}][{}]: Invalid value: {value:?}: {}", crate::status::shortened(key), wrong.join("; ")));
         }
     }
     match faults.as_slice() {

@@ -5,7 +5,19 @@
 use crate::kinds::Kind;
 use piecework_json::Value;
 use serde::{Deserialize, Serialize};
-use std::{collections::BTreeSet, fmt};
+use std::{borrow::Cow, collections::BTreeSet, fmt};
+
+/// Most bytes of one text from a request that a message repeats: a request may have a hundred thousand faults that all name it.
+pub const MAXIMUM_SHOWN_BYTES: usize = 512;
+
+/// A text from a request, for a message.
+pub(crate) fn shortened(text: &str) -> Cow<'_, str> {
+    if text.len() <= MAXIMUM_SHOWN_BYTES {
+        text.into()
+    } else {
+        format!("{}...", &text[..(0..=MAXIMUM_SHOWN_BYTES).rfind(|end| text.is_char_boundary(*end)).unwrap_or(0)]).into()
+    }
+}
 
 /// The body of every error and of some successes.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -131,7 +143,11 @@ pub struct FieldError {
 
 impl FieldError {
     fn new(kind: FieldErrorKind, path: impl Into<String>, value: Option<Value>, detail: impl Into<String>) -> Self {
-        FieldError { kind, path: path.into(), value: value.map(|value| value.to_string()), detail: detail.into() }
+        let shown = |value: Value| match value {
+            Value::String(text) => Value::from(&*shortened(&text)).to_string(),
+            other => other.to_string(),
+        };
+        FieldError { kind, path: shortened(&path.into()).into_owned(), value: value.map(shown), detail: detail.into() }
     }
     /// A value must be there. `detail` may be empty.
     pub fn required(path: impl Into<String>, detail: impl Into<String>) -> Self {

@@ -33,14 +33,13 @@ pub fn effective(spec: &Value, list: &str) -> Amounts {
     }
     let (mut sidecars, mut peak) = (Amounts::new(), Amounts::new());
     for container in each("initContainers") {
-        let mut now = sidecars.clone();
-        add(&mut now, &amounts(&container["resources"][list]));
-        for (name, amount) in &now {
-            let larger = peak.get(name).copied().unwrap_or_default().max(*amount);
-            peak.insert(name.clone(), larger);
-        }
-        if container["restartPolicy"] == "Always" {
-            sidecars = now;
+        // Only what it names itself: the sidecars' other resources are part of what runs.
+        for (name, own) in amounts(&container["resources"][list]) {
+            let now = own.plus(sidecars.get(&name).copied().unwrap_or_default());
+            peak.entry(name.clone()).and_modify(|most| *most = now.max(*most)).or_insert(now);
+            if container["restartPolicy"] == "Always" {
+                sidecars.insert(name, now);
+            }
         }
     }
     add(&mut running, &sidecars);

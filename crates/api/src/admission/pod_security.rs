@@ -229,7 +229,7 @@ mod tests {
             ),
             (
                 json!({"containers": [{"name": "a", "livenessProbe": {"httpGet": {"host": "db"}}, "readinessProbe": {"tcpSocket": {"host": "127.0.0.1"}}}]}),
-                r#"probe or lifecycle host (container "a" uses probe or lifecycle host "db")"#,
+                r#"probe or lifecycle host (container "a" uses probe or lifecycle hosts "127.0.0.1", "db")"#,
             ),
             (
                 one(json!({"capabilities": {"add": ["NET_ADMIN", "CHOWN"]}})),

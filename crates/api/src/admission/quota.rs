@@ -67,16 +67,16 @@ fn ended(pod: &Value) -> bool {
 }
 
 fn service(spec: &Value, used: &mut Amounts) {
-    let ports = i64::try_from(spec["ports"].as_array().map_or(0, Vec::len)).unwrap_or(i64::MAX);
-    match spec["type"].as_str() {
-        Some("NodePort") => drop(used.insert("services.nodeports".to_owned(), Quantity::from_value(ports))),
-        Some("LoadBalancer") => {
-            used.insert("services.loadbalancers".to_owned(), one());
-            if spec["allocateLoadBalancerNodePorts"] != false {
-                used.insert("services.nodeports".to_owned(), Quantity::from_value(ports));
-            }
-        }
-        _ => {}
+    let ports = spec["ports"].as_array().into_iter().flatten();
+    let node_ports = match spec["type"].as_str() {
+        // It still gets those that it names.
+        Some("LoadBalancer") if spec["allocateLoadBalancerNodePorts"] == false => ports.filter_map(crate::node_port::number).count(),
+        Some("NodePort" | "LoadBalancer") => ports.count(),
+        _ => return,
+    };
+    used.insert("services.nodeports".to_owned(), Quantity::from_value(i64::try_from(node_ports).unwrap_or(i64::MAX)));
+    if spec["type"] == "LoadBalancer" {
+        used.insert("services.loadbalancers".to_owned(), one());
     }
 }
 

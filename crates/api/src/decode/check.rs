@@ -10,18 +10,22 @@ use piecework_json::{Map, Value};
 use super::{MAXIMUM_REPORTED_FIELDS, scalars};
 use crate::schema::{Definition, DefinitionId, Type};
 
+/// The most objects within one. Three bytes of a body make one, and defaults, owners and faults make kilobytes of each.
+pub const MAXIMUM_OBJECTS: usize = 100_000;
+
 pub(super) struct Checker {
     root: &'static Definition,
     /// The path of the value at hand: names with dots before them, indices in brackets.
     path: String,
     unknown: Vec<String>,
     keeps_empty: bool,
+    objects: usize,
 }
 
 impl Checker {
     /// `keeps_empty`: values that say nothing stay (`Field::says_nothing`).
     pub(super) fn new(root: &'static Definition, keeps_empty: bool) -> Self {
-        Checker { root, path: String::new(), unknown: Vec::new(), keeps_empty }
+        Checker { root, path: String::new(), unknown: Vec::new(), keeps_empty, objects: 0 }
     }
 
     pub(super) fn into_unknown(self) -> Vec<String> {
@@ -37,6 +41,10 @@ impl Checker {
 
     /// In place: to build the map anew would cost as much as the checks.
     fn fields(&mut self, definition: &'static Definition, mut map: Map) -> Result<Value, Misfit> {
+        self.objects += 1;
+        if self.objects > MAXIMUM_OBJECTS {
+            return Err(Misfit::Text(format!("{}: more than {MAXIMUM_OBJECTS} objects in one", self.path)));
+        }
         let mut fault = None;
         map.retain(|name, value| {
             if fault.is_some() {
@@ -90,6 +98,10 @@ impl Checker {
                     let length = self.enter(key);
                     *item = self.value(parent, element, item.take())?.unwrap_or_else(|| empty(element));
                     self.path.truncate(length);
+                }
+                // "No time" is no entry: typed clients cannot read it.
+                if **element == Type::Time {
+                    map.retain(|_, time| !time.is_null());
                 }
                 Ok(Some(Value::Object(map)))
             }

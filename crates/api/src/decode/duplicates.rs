@@ -9,6 +9,7 @@ use piecework_json::{Map, Number, Text, Value};
 use serde::de::{DeserializeSeed, Deserializer, Error, MapAccess, SeqAccess, Visitor};
 
 use super::MAXIMUM_REPORTED_FIELDS;
+use crate::status::shortened;
 
 pub(super) fn parse(bytes: &[u8]) -> Result<(Value, Vec<String>), serde_json::Error> {
     let mut deserializer = serde_json::Deserializer::from_slice(bytes);
@@ -18,7 +19,7 @@ pub(super) fn parse(bytes: &[u8]) -> Result<(Value, Vec<String>), serde_json::Er
 }
 
 pub(super) fn read<'de, D: Deserializer<'de>>(deserializer: D) -> Result<(Value, Vec<String>), D::Error> {
-    let mut context = Context { path: Vec::new(), duplicates: Vec::new() };
+    let mut context = Context { path: Vec::new(), duplicates: Vec::new(), repeats: 0 };
     let value = Node(&mut context).deserialize(deserializer)?;
     Ok((value, context.duplicates))
 }
@@ -31,20 +32,23 @@ enum Step {
 struct Context {
     path: Vec<Step>,
     duplicates: Vec<String>,
+    /// Also those of one key: each costs as much as its path is long.
+    repeats: usize,
 }
 
 impl Context {
     fn report(&mut self, key: &str) {
-        if self.duplicates.len() >= MAXIMUM_REPORTED_FIELDS {
+        self.repeats += 1;
+        if self.repeats > MAXIMUM_REPORTED_FIELDS {
             return;
         }
         let mut text = String::new();
         for step in &self.path {
             match step {
-                Step::Key(key) if text.is_empty() => text.push_str(key),
+                Step::Key(key) if text.is_empty() => text.push_str(&shortened(key)),
                 Step::Key(key) => {
                     text.push('.');
-                    text.push_str(key);
+                    text.push_str(&shortened(key));
                 }
                 Step::Index(index) => {
                     let _ = write!(text, "[{index}]");

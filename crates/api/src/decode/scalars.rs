@@ -17,6 +17,10 @@ pub(super) enum Fault {
 
 /// The first instant of year 1 in seconds: how Go programs write "no time".
 const ZERO_TIME_SECONDS: i64 = -62_135_596_800;
+/// The first instant of year 0. An offset can lead before it, where a year has no four digits and no client could read it.
+const EARLIEST_SECONDS: i64 = -62_167_219_200;
+/// Depth of free-form JSON (managed fields). Parsers end at 128, and must read it within its object, within a list or an event.
+pub const MAXIMUM_FREE_DEPTH: usize = 48;
 
 /// The name of a value's JSON type as error messages spell it.
 pub(crate) fn json_kind(value: &Value) -> &'static str {
@@ -32,6 +36,9 @@ pub(crate) fn json_kind(value: &Value) -> &'static str {
 
 pub(super) fn check(expected: &Type, value: Value) -> Result<Option<Value>, Fault> {
     match (expected, value) {
+        (Type::Any, value) if is_deeper(&value, MAXIMUM_FREE_DEPTH) => {
+            Err(Fault::Malformed(format!("nested more than {MAXIMUM_FREE_DEPTH} deep")))
+        }
         (Type::String, value @ Value::String(_)) | (Type::Bool, value @ Value::Bool(_)) | (Type::Any, value) => Ok(Some(value)),
         (Type::Int32 | Type::IntOrString, value @ Value::Number(_)) => {
             if value.as_i64().is_some_and(|number| i32::try_from(number).is_ok()) {
@@ -55,6 +62,14 @@ pub(super) fn check(expected: &Type, value: Value) -> Result<Option<Value>, Faul
         (Type::Time, Value::String(text)) => time(text, "%Y-%m-%dT%H:%M:%SZ", b"0000-00-00T00:00:00Z"),
         (Type::MicroTime, Value::String(text)) => time(text, "%Y-%m-%dT%H:%M:%S.%6fZ", b"0000-00-00T00:00:00.000000Z"),
         (_, value) => Err(Fault::Mismatch(json_kind(&value).to_owned())),
+    }
+}
+
+fn is_deeper(value: &Value, most: usize) -> bool {
+    match value {
+        Value::Array(list) => most == 0 || list.iter().any(|item| is_deeper(item, most - 1)),
+        Value::Object(map) => most == 0 || map.iter().any(|(_, item)| is_deeper(item, most - 1)),
+        _ => false,
     }
 }
 
@@ -96,7 +111,11 @@ fn time(text: Text, format: &str, canonical: &[u8]) -> Result<Option<Value>, Fau
     if !looks_like_rfc_3339(text.as_bytes()) {
         return Err(malformed());
     }
-    let timestamp: Timestamp = text.parse().map_err(|_| malformed())?;
+    let timestamp: Timestamp = text
+        .parse()
+        .ok()
+        .filter(|time: &Timestamp| time.as_nanosecond() >= i128::from(EARLIEST_SECONDS) * 1_000_000_000)
+        .ok_or_else(malformed)?;
     if timestamp.as_second() == ZERO_TIME_SECONDS {
         return Ok(None);
     }

@@ -7,6 +7,7 @@ use piecework_json::Value;
 
 use super::path::PathElement;
 use super::shape::{self, Shape};
+use crate::status::shortened;
 
 /// The most faults of one configuration that are reported.
 pub(super) const MAXIMUM_REPORTED_FAULTS: usize = 100;
@@ -18,30 +19,35 @@ pub(super) fn lists(value: &Value, shape: Shape) -> Vec<String> {
 }
 
 fn walk(value: &Value, shape: Shape, path: &str, faults: &mut Vec<String>) {
-    if faults.len() >= MAXIMUM_REPORTED_FAULTS {
-        return;
-    }
+    let report = |faults: &mut Vec<String>, fault: std::fmt::Arguments<'_>| {
+        if faults.len() < MAXIMUM_REPORTED_FAULTS {
+            faults.push(format!("{path}: {fault}"));
+        }
+    };
     match (shape, value) {
         (Shape::Struct(_) | Shape::Map(_), Value::Object(map)) => {
             for (name, value) in map {
-                walk(value, shape.member(name).unwrap_or(Shape::Leaf), &format!("{path}.{name}"), faults);
+                walk(value, shape.member(name).unwrap_or(Shape::Leaf), &format!("{path}.{}", shortened(name)), faults);
             }
         }
         (Shape::ListMap { element, keys }, Value::Array(list)) => {
             let mut seen = BTreeSet::new();
             for (index, item) in list.iter().enumerate() {
                 if let Some(missing) = keys.iter().find(|key| shape::key_value(element, item, key).is_none()) {
-                    faults.push(format!(
-                        "{path}: element {index}: associative list with keys has an element that omits key field {missing:?} (and doesn't have default \
+                    report(
+                        faults,
+                        format_args!(
+                            "element {index}: associative list with keys has an element that omits key field {missing:?} (and doesn't have default \
                          value)"
-                    ));
+                        ),
+                    );
                     continue;
                 }
                 let key = shape::item_key(element, keys, item);
-                let inner = format!("{path}{key}");
-                walk(item, Shape::of_type(element), &inner, faults);
+                let shown = shortened(&key.to_string()).into_owned();
+                walk(item, Shape::of_type(element), &format!("{path}{shown}"), faults);
                 if !seen.insert(key) {
-                    faults.push(format!("{path}: duplicate entries for key {}", inner.trim_start_matches(path)));
+                    report(faults, format_args!("duplicate entries for key {shown}"));
                 }
             }
         }
@@ -50,7 +56,7 @@ fn walk(value: &Value, shape: Shape, path: &str, faults: &mut Vec<String>) {
             for item in list {
                 let element = PathElement::value(item);
                 if !seen.insert(element.clone()) {
-                    faults.push(format!("{path}: duplicate entries for key {element}"));
+                    report(faults, format_args!("duplicate entries for key {element}"));
                 }
             }
         }

@@ -10,6 +10,10 @@ use super::set::FieldSet;
 
 /// The most entries of operation Update; the oldest beyond it are folded into one (spec/api.md 6.10).
 pub const MAXIMUM_UPDATE_ENTRIES: usize = 10;
+/// The most entries of a request that are used; with more, what is stored stays.
+pub const MAXIMUM_SENT_ENTRIES: usize = 100;
+/// The same for the bytes of an entry's manager, version and subresource together: a conflict repeats them for each field.
+pub const MAXIMUM_OWNER_BYTES: usize = 512;
 /// The manager of folded entries.
 const ANCIENT_CHANGES: &str = "ancient-changes";
 
@@ -103,7 +107,9 @@ pub(super) enum Sent {
 }
 
 pub(super) fn sent(list: Option<&Value>) -> Sent {
-    let Some(list) = list.and_then(Value::as_array).filter(|list| !list.is_empty()) else { return Sent::Nothing };
+    let Some(list) = list.and_then(Value::as_array).filter(|list| (1..=MAXIMUM_SENT_ENTRIES).contains(&list.len())) else {
+        return Sent::Nothing;
+    };
     if let [Value::Object(only)] = list.as_slice()
         && only.is_empty()
     {
@@ -111,7 +117,8 @@ pub(super) fn sent(list: Option<&Value>) -> Sent {
     }
     let mut entries: Vec<Entry> = Vec::with_capacity(list.len());
     for value in list {
-        let Some(entry) = Entry::parse(value) else { return Sent::Nothing };
+        let fits = |entry: &Entry| entry.manager.len() + entry.api_version.len() + entry.subresource.len() <= MAXIMUM_OWNER_BYTES;
+        let Some(entry) = Entry::parse(value).filter(fits) else { return Sent::Nothing };
         let Some(mut set) = fields_v1::decode(&entry.fields) else { return Sent::Nothing };
         // Two entries of one owner are one.
         let twin = entries.iter().position(|other| other.same_owner(&entry));

@@ -117,7 +117,7 @@ impl FieldSet {
     pub(super) fn paths(&self) -> Vec<String> {
         fn walk(set: &FieldSet, prefix: &str, paths: &mut Vec<String>) {
             for (element, node) in &set.nodes {
-                let path = format!("{prefix}{element}");
+                let path = format!("{prefix}{}", crate::status::shortened(&element.to_string()));
                 if node.member {
                     paths.push(path.clone());
                 }

@@ -1,9 +1,11 @@
 //! JSON patch, one operation after the other.
 //!
 //! In: the object and the list of operations. Out: the new object, or why there is none. Never: a large object or long work from a small
-//! body: the number of operations, the bytes that `copy` multiplies and the list elements that are moved about are bounded.
+//! body: the number of operations, the depth, the bytes that `copy` multiplies and the list elements that are moved about are bounded.
 
-use json_patch::{AddOperation, Patch, PatchError, PatchOperation, RemoveOperation, jsonptr::Pointer};
+use json_patch::{
+    AddOperation, CopyOperation, MoveOperation, Patch, PatchError, PatchOperation, RemoveOperation, ReplaceOperation, jsonptr::Pointer,
+};
 use serde_json::Value;
 
 use super::{from_the_end, wrong_type};
@@ -11,11 +13,15 @@ use crate::status::Status;
 
 /// The most operations of one patch (spec/api.md 6.9).
 pub const MAXIMUM_OPERATIONS: usize = 10_000;
-/// The most bytes (as JSON text) that all `copy` operations of one patch may add: the limit of a request body.
+/// The most bytes (as JSON text) that all `copy` and `move` operations of one patch may take: the limit of a request body.
 pub const MAXIMUM_COPIED_BYTES: usize = 3 * 1024 * 1024;
 
 /// The most elements of lists that operations at their beginnings and in their middles may push aside, together: a fraction of a second.
 pub const MAXIMUM_SHIFTED_ELEMENTS: usize = 20_000_000;
+
+/// The most lists and objects within each other that a patch may make. A value that is copied into itself doubles them, and whatever
+/// prints or drops it needs stack for each.
+pub const MAXIMUM_DEPTH: usize = 100;
 
 /// The library works on values of `serde_json`, so the object is copied there and back.
 pub(super) fn apply(object: &piecework_json::Value, patch: piecework_json::Value) -> Result<piecework_json::Value, Status> {
@@ -35,15 +41,22 @@ pub(super) fn apply(object: &piecework_json::Value, patch: piecework_json::Value
     let (mut copied, mut shifted) = (0, 0_usize);
     for operation in operations {
         let operation = from_the_end::resolved(operation, &result);
-        if let PatchOperation::Copy(copy) = &operation
-            && let Ok(source) = copy.from.resolve(&result)
-        {
-            copied += source.to_string().len();
-            if copied > MAXIMUM_COPIED_BYTES {
-                let message =
-                    format!("Request entity too large: the copy operations of the patch add more than {MAXIMUM_COPIED_BYTES} bytes");
-                return Err(Status::failure(413, "RequestEntityTooLarge", message));
+        let (source, given) = match &operation {
+            PatchOperation::Copy(CopyOperation { from, .. }) | PatchOperation::Move(MoveOperation { from, .. }) => {
+                (from.resolve(&result).ok(), None)
             }
+            PatchOperation::Add(AddOperation { value, .. }) | PatchOperation::Replace(ReplaceOperation { value, .. }) => {
+                (None, Some(value))
+            }
+            PatchOperation::Remove(_) | PatchOperation::Test(_) => (None, None),
+        };
+        copied += source.map_or(0, |source| source.to_string().len());
+        if copied > MAXIMUM_COPIED_BYTES {
+            let message = format!("Request entity too large: the copy operations of the patch add more than {MAXIMUM_COPIED_BYTES} bytes");
+            return Err(Status::failure(413, "RequestEntityTooLarge", message));
+        }
+        if source.or(given).is_some_and(|value| operation.path().count() + depth(value) > MAXIMUM_DEPTH) {
+            return Err(Status::bad_request(format!("the patch nests values more than {MAXIMUM_DEPTH} deep")));
         }
         shifted = shifted.saturating_add(neighbours(&operation, &result));
         if shifted > MAXIMUM_SHIFTED_ELEMENTS {
@@ -63,6 +76,14 @@ pub(super) fn apply(object: &piecework_json::Value, patch: piecework_json::Value
         perform(&mut result, operation).map_err(|error| Status::patch_rejected(error.to_string()))?;
     }
     Ok(result.into())
+}
+
+fn depth(value: &Value) -> usize {
+    match value {
+        Value::Array(list) => 1 + list.iter().map(depth).max().unwrap_or(0),
+        Value::Object(map) => 1 + map.values().map(depth).max().unwrap_or(0),
+        _ => 0,
+    }
 }
 
 /// On failure the document may be half changed.

@@ -19,6 +19,9 @@ const RETAIN_KEYS: &str = "$retainKeys";
 const SET_ELEMENT_ORDER: &str = "$setElementOrder/";
 const DELETE_FROM_PRIMITIVE_LIST: &str = "$deleteFromPrimitiveList/";
 
+/// How often one list of a patch may have the same merge key: each time the whole element is gone through again.
+pub const MAXIMUM_REPEATED_KEYS: usize = 16;
+
 /// Why a patch cannot be applied; each is a 400.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Fault {
@@ -32,6 +35,8 @@ pub(super) enum Fault {
     NotRetained(String),
     #[error("invalid patch format of {SET_ELEMENT_ORDER}{0}: the order of the elements in the patch doesn't match it")]
     OrderMismatch(String),
+    #[error("invalid patch format of {0}: more than {MAXIMUM_REPEATED_KEYS} elements have the same merge key")]
+    RepeatedKey(String),
     #[error("expected a {expected} as the element of a merge list, but got {found}")]
     MixedElements { expected: &'static str, found: String },
 }
@@ -234,8 +239,14 @@ fn merge_lists(
     let mut place_of: BTreeMap<String, usize> =
         order::places(&identities).into_iter().map(|(identity, place)| (identity.to_owned(), place)).collect();
     let mut patch_order = Vec::with_capacity(plan.elements.len());
+    let mut merges: BTreeMap<usize, usize> = BTreeMap::new();
     for (key, element) in plan.elements {
         let place = place_of.get(&key).copied();
+        let times = merges.entry(place.unwrap_or(merged.len())).or_default();
+        *times += 1;
+        if *times > MAXIMUM_REPEATED_KEYS {
+            return Err(Fault::RepeatedKey(field.to_owned()));
+        }
         let present = match place.map(|place| merged[place].take()) {
             Some(Value::Object(map)) => map,
             _ => Map::new(),

@@ -36,7 +36,8 @@ fn extend(term: &mut Value, labels: &Value) {
     let mut wanted = vec![];
     for (field, operator) in [("matchLabelKeys", "In"), ("mismatchLabelKeys", "NotIn")] {
         for key in term[field].as_array().into_iter().flatten().filter_map(Value::as_str) {
-            if let Some(value) = labels.get(key) {
+            // A value that validation is going to refuse is not multiplied first.
+            if let Some(value) = labels.get(key).filter(|value| value.as_str().is_none_or(|text| text.len() <= crate::names::LABEL_BYTES)) {
                 wanted.push(json!({"key": key, "operator": operator, "values": [value]}));
             }
         }

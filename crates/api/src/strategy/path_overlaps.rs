@@ -4,6 +4,8 @@
 
 use piecework_json::Value;
 
+use crate::status::shortened;
+
 /// Files of a volume that are compared with each other, and sentences: more would not be sent anyway.
 const COMPARED_FILES: usize = 100;
 
@@ -22,12 +24,13 @@ impl<'a> File<'a> {
     }
 
     fn shown(&self) -> String {
-        self.from.map_or_else(|| format!("{:?}", self.path), |from| format!("{:?} ({})", self.path, described(from)))
+        let path = shortened(self.path);
+        self.from.map_or_else(|| format!("{path:?}"), |from| format!("{path:?} ({})", described(from)))
     }
 }
 
 fn described((kind, name): Origin) -> String {
-    name.map_or_else(|| kind.to_owned(), |name| format!("{kind} {name:?}"))
+    name.map_or_else(|| kind.to_owned(), |name| format!("{kind} {:?}", shortened(name)))
 }
 
 fn items<'a>(source: &'a Value, from: Option<Origin<'a>>) -> Vec<File<'a>> {
@@ -67,7 +70,7 @@ pub fn volumes(spec: &Value) -> Vec<String> {
         if found.len() >= COMPARED_FILES {
             break;
         }
-        let name = volume["name"].as_str().unwrap_or_default();
+        let name = shortened(volume["name"].as_str().unwrap_or_default());
         let (config, secret) = (&volume["configMap"], &volume["secret"]);
         let sources = volume["projected"]["sources"].as_array();
         if sources.into_iter().flatten().any(|source| source.as_object().is_some_and(|kinds| kinds.is_empty())) {

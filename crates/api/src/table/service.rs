@@ -64,8 +64,13 @@ fn some(text: String) -> String {
 
 /// The first few, and how many more there are.
 fn few(all: &[String]) -> String {
-    let shown = all[..all.len().min(SHOWN)].join(",");
-    if all.len() > SHOWN { format!("{shown} + {} more...", all.len() - SHOWN) } else { shown }
+    few_of(all, all.len())
+}
+
+/// `first`: at least those that are shown.
+fn few_of(first: &[String], count: usize) -> String {
+    let shown = first[..first.len().min(SHOWN)].join(",");
+    if count > SHOWN { format!("{shown} + {} more...", count - SHOWN) } else { shown }
 }
 
 /// `10.0.0.1:80`, `[fd00::1]:80`
@@ -74,17 +79,20 @@ fn with_port(address: &str, port: &Value) -> String {
 }
 
 pub(super) fn endpoints(object: &Value, now: Timestamp) -> Vec<Value> {
-    let mut all = Vec::new();
+    // Each port of each address is one: there may be hundreds of millions.
+    let (mut first, mut count) = (Vec::new(), 0);
     for subset in object["subsets"].as_array().into_iter().flatten() {
-        let addresses = || subset["addresses"].as_array().into_iter().flatten().map(|address| text(&address["ip"], ""));
-        match subset["ports"].as_array().filter(|ports| !ports.is_empty()) {
-            None => all.extend(addresses().map(str::to_owned)),
-            Some(ports) => all.extend(ports.iter().flat_map(|port| addresses().map(move |address| with_port(address, &port["port"])))),
+        let [addresses, ports] = ["addresses", "ports"].map(|field| subset[field].as_array().map_or(&[][..], Vec::as_slice));
+        count += addresses.len() * ports.len().max(1);
+        let addresses = || addresses.iter().take(SHOWN).map(|address| text(&address["ip"], ""));
+        match ports {
+            [] => first.extend(addresses().map(str::to_owned)),
+            _ => first.extend(ports.iter().take(SHOWN).flat_map(|port| addresses().map(move |address| with_port(address, &port["port"])))),
         }
     }
     // Nothing is shown where there are endpoints that are not ready.
     let none = object["subsets"].as_array().is_none_or(Vec::is_empty);
-    vec![json!(meta::name(object)), json!(if none { NONE.to_owned() } else { few(&all) }), json!(created(object, now))]
+    vec![json!(meta::name(object)), json!(if none { NONE.to_owned() } else { few_of(&first, count) }), json!(created(object, now))]
 }
 
 pub(super) fn slice(object: &Value, now: Timestamp) -> Vec<Value> {

@@ -5,8 +5,9 @@
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use piecework_json::Value;
+use std::collections::BTreeSet;
 
-use super::read::{int, list, text};
+use super::read::{int, list, repeated, text};
 use crate::{
     certificates::{LEAST_EXPIRATION_SECONDS, LEGACY, Request},
     names,
@@ -57,7 +58,7 @@ pub fn create(request: &Value, old: Option<&Value>, errors: &mut Vec<FieldError>
             errors.push(FieldError::not_supported(format!("spec.usages[{index}]"), usage.as_str().unwrap_or_default(), USAGES));
         }
     }
-    for (index, usage) in usages.iter().enumerate().filter(|(index, usage)| usages[..*index].contains(usage)) {
+    for (index, usage) in repeated(usages) {
         errors.push(FieldError::duplicate(format!("spec.usages[{index}]"), usage.clone()));
     }
     if text(spec, "signerName") != LEGACY {
@@ -79,6 +80,9 @@ fn signer_name(name: &str, errors: &mut Vec<FieldError>) {
     if name.is_empty() {
         return errors.push(FieldError::required(PATH, ""));
     }
+    if name.len() > LONGEST {
+        return errors.push(FieldError::invalid(PATH, name, format!("must be no more than {LONGEST} characters")));
+    }
     let Some((domain, path)) = name.split_once('/').filter(|(_, path)| !path.contains('/')) else {
         return errors.push(FieldError::invalid(
             PATH,
@@ -93,14 +97,11 @@ fn signer_name(name: &str, errors: &mut Vec<FieldError>) {
     for part in path.split('.') {
         errors.extend(names::dns_subdomain(part).into_iter().map(|why| FieldError::invalid(PATH, path, why)));
     }
-    if name.len() > LONGEST {
-        errors.push(FieldError::invalid(PATH, name, format!("must be no more than {LONGEST} characters")));
-    }
 }
 
 fn conditions(request: &Value, errors: &mut Vec<FieldError>) {
     let list = list(&request["status"], "conditions");
-    let mut seen: Vec<&str> = Vec::new();
+    let mut seen = BTreeSet::new();
     for (index, condition) in list.iter().enumerate() {
         let path = format!("status.conditions[{index}]");
         let (kind, value) = (text(condition, "type"), text(condition, "status"));
@@ -117,10 +118,9 @@ fn conditions(request: &Value, errors: &mut Vec<FieldError>) {
         if (kind == "Approved" && seen.contains(&"Denied")) || (kind == "Denied" && seen.contains(&"Approved")) {
             errors.push(FieldError::invalid(format!("{path}.type"), kind, "Approved and Denied conditions are mutually exclusive"));
         }
-        if seen.contains(&kind) {
+        if !seen.insert(kind) {
             errors.push(FieldError::duplicate(format!("{path}.type"), kind));
         }
-        seen.push(kind);
     }
 }
 

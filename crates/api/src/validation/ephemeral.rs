@@ -9,7 +9,7 @@ use super::{
 };
 use crate::status::FieldError;
 use piecework_json::Value;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Fields for what a Pod's work depends on, which such a container is not for.
 const NOT_ALLOWED: [&str; 9] = [
@@ -28,7 +28,7 @@ const NOT_ALLOWED: [&str; 9] = [
 pub fn containers(spec: &Value, path: &str, volumes: &BTreeSet<String>, errors: &mut Vec<FieldError>) {
     let others = ["containers", "initContainers"].into_iter().flat_map(|field| list(spec, field));
     let mut names: BTreeSet<&str> = others.map(|item| text(item, "name")).collect();
-    let targets: BTreeSet<&str> = list(spec, "containers").iter().map(|item| text(item, "name")).collect();
+    let targets = names.clone();
     for (index, item) in list(spec, "ephemeralContainers").iter().enumerate() {
         let path = format!("{path}[{index}]");
         container::one(item, &path, volumes, errors);
@@ -61,9 +61,10 @@ pub fn containers(spec: &Value, path: &str, volumes: &BTreeSet<String>, errors: 
 /// They are only ever added.
 pub fn update(new: &Value, old: &Value, errors: &mut Vec<FieldError>) {
     let path = "spec.ephemeralContainers";
+    let now: BTreeMap<&str, &Value> = list(new, "ephemeralContainers").iter().rev().map(|after| (text(after, "name"), after)).collect();
     for before in list(old, "ephemeralContainers") {
         let name = text(before, "name");
-        let why = match list(new, "ephemeralContainers").iter().find(|after| after["name"] == before["name"]) {
+        let why = match now.get(name).copied() {
             None => format!("existing ephemeral containers {name:?} may not be removed\n"),
             Some(after) if after != before => format!("existing ephemeral containers {name:?} may not be changed\n"),
             Some(_) => continue,

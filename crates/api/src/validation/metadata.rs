@@ -5,6 +5,7 @@
 use super::read::{entries, list, text};
 use crate::{kinds::Kind, meta, names, status::FieldError};
 use piecework_json::{Map, Value, json};
+use std::collections::BTreeSet;
 
 /// Fields of an owner reference in the order of upstream's type.
 const OWNER_ORDER: &[&str] = &["apiVersion", "kind", "name", "uid", "controller", "blockOwnerDeletion"];
@@ -160,7 +161,7 @@ pub fn update(kind: &Kind, new: &Value, old: &Value, errors: &mut Vec<FieldError
         immutable(new_metadata, old_metadata, "metadata", field, errors);
     }
     if meta::deleting(old) {
-        let before = meta::finalizers(old);
+        let before = BTreeSet::from_iter(meta::finalizers(old));
         let mut added: Vec<String> =
             meta::finalizers(new).into_iter().filter(|f| !before.contains(f)).map(|finalizer| format!("{finalizer:?}")).collect();
         if !added.is_empty() {

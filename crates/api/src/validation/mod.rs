@@ -7,6 +7,7 @@ mod backoff_curve;
 mod certificate_signing_request;
 mod config;
 mod container;
+mod counts;
 mod cron_job;
 mod disruption;
 mod endpoints;
@@ -39,26 +40,36 @@ mod spelling;
 mod storage;
 mod volume;
 
+pub use counts::excess;
 pub use metadata::ANNOTATIONS_BYTES;
 
 use crate::{events, kinds::Kind, status::FieldError, supported};
 use piecework_json::Value;
 use std::collections::BTreeSet;
 
+/// The most broken rules of one object that are told.
+pub const MAXIMUM_REPORTED_ERRORS: usize = 1000;
+
 /// Rules of a new object, and refusals of what this version does not run.
 pub fn create(kind: &Kind, object: &Value) -> Vec<FieldError> {
+    if let Some(excess) = excess(kind, object, None) {
+        return vec![excess];
+    }
     let mut errors = rules(kind, object, None);
     errors.extend(supported::refusals(kind, object));
-    errors
+    unique(errors)
 }
 
 /// Rules of a changed object. Refusals count only when the spec changed, so that metadata of any stored object can be changed.
 pub fn update(kind: &Kind, new: &Value, old: &Value) -> Vec<FieldError> {
+    if let Some(excess) = excess(kind, new, Some(old)) {
+        return vec![excess];
+    }
     let mut errors = rules(kind, new, Some(old));
     if new["spec"] != old["spec"] {
         errors.extend(supported::refusals(kind, new));
     }
-    errors
+    unique(errors)
 }
 
 /// The API's own rules without the refusals of this version.
@@ -120,7 +131,7 @@ pub fn rules(kind: &Kind, new: &Value, old: Option<&Value>) -> Vec<FieldError> {
 
 /// Rules of a write to `/status`.
 pub fn status_update(kind: &Kind, new: &Value, old: &Value) -> Vec<FieldError> {
-    let mut errors = vec![];
+    let mut errors = Vec::from_iter(excess(kind, new, Some(old)));
     metadata::create(kind, new, &mut errors);
     metadata::update(kind, new, old, &mut errors);
     match kind.kind {
@@ -147,6 +158,9 @@ pub fn finalize_update(new: &Value) -> Vec<FieldError> {
 
 /// Rules of a write to `/ephemeralcontainers` of a Pod.
 pub fn ephemeral_update(kind: &Kind, new: &Value, old: &Value) -> Vec<FieldError> {
+    if let Some(excess) = excess(kind, new, Some(old)) {
+        return vec![excess];
+    }
     let mut errors = vec![];
     metadata::update(kind, new, old, &mut errors);
     pod::spec(&new["spec"], "spec", &mut errors);
@@ -159,18 +173,24 @@ pub fn ephemeral_update(kind: &Kind, new: &Value, old: &Value) -> Vec<FieldError
 
 /// Rules of a write to `/approval` of a CertificateSigningRequest.
 pub fn approval_update(kind: &Kind, new: &Value, old: &Value) -> Vec<FieldError> {
-    let mut errors = vec![];
+    let mut errors = Vec::from_iter(excess(kind, new, Some(old)));
     metadata::create(kind, new, &mut errors);
     metadata::update(kind, new, old, &mut errors);
     certificate_signing_request::approval_update(new, old, &mut errors);
     unique(errors)
 }
 
+/// Rules of what a Binding adds to its Pod. `pod`: with that.
+pub fn bound(pod: &Value) -> Vec<FieldError> {
+    let mut errors = vec![];
+    metadata::labels_and_annotations(&pod["metadata"], "metadata", &mut errors);
+    unique(errors)
+}
+
 /// Two rules may find the same fault; it is told once.
-fn unique(mut errors: Vec<FieldError>) -> Vec<FieldError> {
+fn unique(errors: Vec<FieldError>) -> Vec<FieldError> {
     let mut told = BTreeSet::new();
-    errors.retain(|error| told.insert(error.to_string()));
-    errors
+    errors.into_iter().filter(|error| told.insert(error.to_string())).take(MAXIMUM_REPORTED_ERRORS).collect()
 }
 
 #[cfg(test)]

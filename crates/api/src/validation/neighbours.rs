@@ -43,8 +43,7 @@ fn term(term: &Value, path: &str, errors: &mut Vec<FieldError>) {
         label_keys(term, field, path, errors);
     }
     let keys: Vec<&str> = list(term, "matchLabelKeys").iter().filter_map(Value::as_str).collect();
-    for key in twice_selected(&term["labelSelector"], &keys) {
-        let at = keys.iter().rposition(|known| *known == key).unwrap_or(0);
+    for (key, at) in twice_selected(&term["labelSelector"], keys.iter().copied().zip(0..).collect()) {
         errors.push(FieldError::invalid(format!("{path}[{at}]"), key, "exists in both matchLabelKeys and labelSelector"));
     }
     let opposite: BTreeSet<&str> = list(term, "mismatchLabelKeys").iter().filter_map(Value::as_str).collect();
@@ -70,12 +69,12 @@ fn label_keys(object: &Value, field: &str, path: &str, errors: &mut Vec<FieldErr
     }
 }
 
-/// Those of `keys` that the selector names once more than the expression that was made of them (`strategy::label_keys`).
-fn twice_selected<'a>(selector: &'a Value, keys: &[&str]) -> Vec<&'a str> {
-    let keys: BTreeSet<&str> = keys.iter().copied().collect();
+/// Those of `keys`, with their places, that the selector names once more than the expression that was made of them
+/// (`strategy::label_keys`).
+fn twice_selected<'a>(selector: &'a Value, keys: BTreeMap<&str, usize>) -> Vec<(&'a str, usize)> {
     let mut seen: BTreeSet<&str> = selector["matchLabels"].as_object().into_iter().flatten().map(|(key, _)| key.as_str()).collect();
     let expressions = list(selector, "matchExpressions").iter().map(|expression| text(expression, "key"));
-    expressions.filter(|key| !seen.insert(key) && keys.contains(key)).collect()
+    expressions.filter(|key| !seen.insert(key)).filter_map(|key| Some((key, *keys.get(key)?))).collect()
 }
 
 /// `topologySpreadConstraints` at `path`.
@@ -113,8 +112,8 @@ pub fn spread(spec: &Value, path: &str, errors: &mut Vec<FieldError>) {
         }
         label_keys(constraint, "matchLabelKeys", &path, errors);
         let keys: Vec<&str> = list(constraint, "matchLabelKeys").iter().filter_map(Value::as_str).collect();
-        for key in twice_selected(&constraint["labelSelector"], &keys) {
-            let at = keys.iter().position(|known| *known == key).unwrap_or(0);
+        // Of a key that comes twice upstream names the first place here, and the last in a term.
+        for (key, at) in twice_selected(&constraint["labelSelector"], keys.iter().copied().zip(0..keys.len()).rev().collect()) {
             let path = format!("{path}.matchLabelKeys[{at}]");
             errors.push(FieldError::invalid(path, key, "exists in both matchLabelKeys and labelSelector"));
         }

@@ -112,8 +112,8 @@ fn deadline(new: &Value, old: &Value, errors: &mut Vec<FieldError>) -> bool {
 /// Existing ones stay, except that tolerationSeconds may change.
 fn tolerations(new: &Value, old: &Value, errors: &mut Vec<FieldError>) {
     let key = |toleration: &Value| ["key", "operator", "value", "effect"].map(|field| text(toleration, field).to_owned());
-    let kept = list(old, "tolerations").iter().all(|before| list(new, "tolerations").iter().any(|after| key(after) == key(before)));
-    if !kept {
+    let after: BTreeSet<_> = list(new, "tolerations").iter().map(key).collect();
+    if !list(old, "tolerations").iter().all(|before| after.contains(&key(before))) {
         errors.push(FieldError::forbidden("spec.tolerations", "existing toleration can not be modified except its tolerationSeconds"));
     }
 }

@@ -33,7 +33,7 @@ pub fn all(projected: &Value, path: &str, errors: &mut Vec<FieldError>) {
     let mut written = |item: &Value, shown: &str, errors: &mut Vec<FieldError>| {
         let target = text(item, "path");
         if !target.is_empty() && !paths.insert(target.to_owned()) {
-            errors.push(FieldError::invalid(path, shown, "conflicting duplicate paths"));
+            errors.push(FieldError::invalid(path, &*crate::status::shortened(shown), "conflicting duplicate paths"));
         }
     };
     for (index, source) in list(projected, "sources").iter().enumerate() {

@@ -4,6 +4,7 @@
 
 use crate::status::{FieldError, FieldErrorKind};
 use piecework_json::{Map, Text, Value};
+use std::collections::BTreeSet;
 
 /// A text field, "" when absent.
 pub fn text<'a>(object: &'a Value, field: &str) -> &'a str {
@@ -24,6 +25,11 @@ pub fn present(object: &Value, field: &str) -> bool {
 /// The entries of a map.
 pub fn entries(object: &Value) -> impl Iterator<Item = (&Text, &Value)> {
     object.as_object().into_iter().flat_map(Map::iter)
+}
+/// The items that an earlier one equals, with their places.
+pub fn repeated(items: &[Value]) -> impl Iterator<Item = (usize, &Value)> {
+    let mut seen = BTreeSet::new();
+    items.iter().enumerate().filter(move |(_, item)| !seen.insert(item.to_string()))
 }
 
 /// What every number below zero gets.

@@ -133,15 +133,15 @@ fn address(spec: &Value, errors: &mut Vec<FieldError>) {
     } else if all.first().is_some_and(|first| first != one) {
         errors.push(FieldError::invalid("spec.clusterIPs", spec["clusterIPs"].clone(), "first value must match `clusterIP`"));
     }
-    let families = list(spec, "ipFamilies");
-    for (index, family) in families.iter().enumerate() {
+    let mut seen = BTreeSet::new();
+    for (index, family) in list(spec, "ipFamilies").iter().enumerate() {
         let path = format!("spec.ipFamilies[{index}]");
         match family.as_str() {
             Some("IPv4") => {}
             Some("IPv6") => errors.push(FieldError::invalid(&path, "IPv6", "not configured on this cluster")),
             _ => errors.push(FieldError::not_supported(&path, family.clone(), &["IPv4", "IPv6"])),
         }
-        if families[..index].contains(family) {
+        if !seen.insert(family.as_str()) {
             errors.push(FieldError::duplicate(path, family.clone()));
         }
     }
@@ -158,7 +158,7 @@ fn address(spec: &Value, errors: &mut Vec<FieldError>) {
     }
     match one.parse::<IpAddr>() {
         Err(_) => errors.push(FieldError::invalid("spec.clusterIPs[0]", one, VALID_IP)),
-        Ok(IpAddr::V6(_)) if families.iter().any(|family| family == "IPv4") => {
+        Ok(IpAddr::V6(_)) if seen.contains(&Some("IPv4")) => {
             errors.push(FieldError::invalid("spec.clusterIPs[0]", one, "expected an IPv4 value as indicated by `ipFamilies[0]`"));
         }
         Ok(IpAddr::V4(address)) if cluster_ip::in_range(address) => {}

@@ -4,7 +4,7 @@
 
 use super::{
     metadata::{self, IMMUTABLE},
-    read::{entries, int, list, one_of, text},
+    read::{entries, int, list, one_of, repeated, text},
     resource_names,
 };
 use crate::{
@@ -49,7 +49,7 @@ pub fn node(node: &Value, old: Option<&Value>, errors: &mut Vec<FieldError>) {
         }
     }
     let addresses = list(&node["status"], "addresses");
-    for (index, address) in addresses.iter().enumerate().filter(|(index, address)| old.is_some() && addresses[..*index].contains(address)) {
+    for (index, address) in repeated(addresses).filter(|_| old.is_some()) {
         let shown = [("Type", address["type"].to_string()), ("Address", address["address"].to_string())];
         errors.push(FieldError::duplicate(format!("status.addresses[{index}]"), "").showing(&shown));
     }
@@ -106,7 +106,7 @@ fn pod_ranges(node: &Value, old: Option<&Value>, errors: &mut Vec<FieldError>) {
     if all.len() > 2 || (all.len() == 2 && family(&all[0]) == family(&all[1])) {
         errors.push(FieldError::invalid("spec.podCIDRs", json!(all), "may specify no more than one CIDR for each IP family"));
     }
-    for (index, range) in all.iter().enumerate().filter(|(index, range)| all[..*index].contains(range)) {
+    for (index, range) in repeated(all) {
         errors.push(FieldError::duplicate(format!("spec.podCIDRs[{index}]"), range.clone()));
     }
     let before = old.map(|old| list(&old["spec"], "podCIDRs")).unwrap_or_default();

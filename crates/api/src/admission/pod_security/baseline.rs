@@ -148,16 +148,13 @@ fn host_ports(spec: &Value) -> Option<Violation> {
         .then(|| violation("hostPort", format!("{} {verb} hostPort{plural} {}", named("container", &names), ports.join(", "))))
 }
 
-/// Probes and hooks that reach another host than the Pod: a way to use the node agent as a proxy.
+/// Probes and hooks that reach another host than the Pod: a way to use the node agent as a proxy. Loopback is the node's.
 fn probe_hosts(spec: &Value) -> Option<Violation> {
     let places = |container: &Value| -> Vec<String> {
         let handlers = ["livenessProbe", "readinessProbe", "startupProbe"].into_iter().map(|field| container[field].clone());
         let hooks = ["postStart", "preStop"].into_iter().map(|field| container["lifecycle"][field].clone());
         let hosts = handlers.chain(hooks).flat_map(|handler| [handler["httpGet"]["host"].clone(), handler["tcpSocket"]["host"].clone()]);
-        hosts
-            .filter_map(|host| host.as_str().map(str::to_owned))
-            .filter(|host| !matches!(host.as_str(), "" | "127.0.0.1" | "::1"))
-            .collect()
+        hosts.filter_map(|host| host.as_str().map(str::to_owned)).filter(|host| !host.is_empty()).collect()
     };
     let names = bad(spec, |container| !places(container).is_empty());
     let mut hosts: Vec<String> = containers(spec).flat_map(|(_, container)| places(container)).map(|host| format!("{host:?}")).collect();
