@@ -107,8 +107,10 @@ impl House {
         let clock: Arc<dyn Clock> = Arc::new(SystemClock);
         let (controllers, elector) = match plan.controllers.take() {
             Some(options) => {
-                let authority: Arc<dyn Authority> =
-                    Arc::new(OwnAuthority { pki: pki.clone(), reserved: reserved(&names, &plan.node_name, address.ip()) });
+                let authority: Arc<dyn Authority> = Arc::new(OwnAuthority {
+                    pki: pki.clone(),
+                    reserved: reserved(&names, (!plan.agent).then_some(&plan.node_name), address.ip()),
+                });
                 let volumes = plan.agent.then(|| HostVolumes { directory: plan.state.join("volumes"), node: plan.node_name.clone() });
                 let options = piecework_controllers::Options { volumes, authority: Some(authority), ..options };
                 let (task, elector) = start_controllers(&apiserver, options, &clock, shared);
@@ -247,10 +249,11 @@ impl House {
     }
 }
 
-/// Names of the server that no node's certificate may have: all but those that its own node shares.
-fn reserved(names: &[String], node_name: &str, listens: IpAddr) -> Vec<String> {
+/// Names of the server that no node's certificate may have: all but those that a node on its machine shares. `node_name`: None
+/// where that node is part of this process, and so asks for no certificate.
+fn reserved(names: &[String], node_name: Option<&str>, listens: IpAddr) -> Vec<String> {
     // This machine's name is its node's. So is the loopback, where the server has no other address: then all nodes are on this machine.
-    let shared = |name: &str| name.parse::<IpAddr>().is_ok_and(|address| address.is_loopback()) || name == node_name;
+    let shared = |name: &str| name.parse::<IpAddr>().is_ok_and(|address| address.is_loopback()) || Some(name) == node_name;
     let loopback = (!listens.is_loopback()).then(|| "127.0.0.1".to_owned());
     names.iter().filter(|name| !shared(name)).cloned().chain(["localhost".to_owned()]).chain(loopback).collect()
 }

@@ -94,6 +94,11 @@ pub(crate) fn from_certificate(der: &[u8]) -> Option<Identity> {
     Some(Identity { user, groups, ..Identity::default() })
 }
 
+/// When a certificate ends, in seconds since 1970.
+pub(crate) fn end_of_certificate(der: &[u8]) -> Option<i64> {
+    Some(X509Certificate::from_der(der).ok()?.1.validity().not_after.timestamp())
+}
+
 /// Who sent a request: the certificate or this process if they say so, else a bearer token, else nobody. 401 for a token that does not
 /// hold.
 pub(crate) async fn authenticate(state: &State, vouched: Option<Caller>, headers: &HeaderMap) -> Outcome<Arc<Identity>> {

@@ -4,9 +4,11 @@
 
 use axum::body::Body;
 use piecework_api::{
+    decode::{self, FieldValidation},
     kinds::{self, Kind},
     meta,
     status::{FieldError, Status},
+    validation,
 };
 use piecework_json::{Value, json};
 use piecework_store::{Error as StoreError, Expect, Op, Transaction};
@@ -26,6 +28,7 @@ pub(crate) async fn bind(exchange: &Exchange, namespace: &str, pod: Option<&str>
     let options = write_options::read(&exchange.query, "CreateOptions")?;
     let bytes = exchange.read(content).await?;
     let (binding, _) = body::parse(&exchange.headers, &bytes)?;
+    let binding = decode::by_definition("io.k8s.api.core.v1.Binding", binding, FieldValidation::Ignore)?;
     let Some(kind) = kinds::by_kind("v1", "Pod") else { return Err(crate::failure::Failure::PageNotFound) };
     let name = match (pod, meta::name(&binding)) {
         (Some(pod), "") => pod,
@@ -68,6 +71,11 @@ async fn assign(state: &State, kind: &Kind, namespace: &str, name: &str, node: &
             return Err(Status::conflict(kind, name, &why).into());
         }
         set_node(&mut pod, node, binding, &state.time());
+        let adds = ["labels", "annotations"].iter().any(|field| binding["metadata"][*field].is_object());
+        let errors = if adds { validation::bound(&pod) } else { Vec::new() };
+        if !errors.is_empty() {
+            return Err(Status::invalid_of("", "Binding", name, errors).into());
+        }
         topology_labels::copy(&labels, &mut pod);
         if dry_run {
             return Ok(());

@@ -89,9 +89,11 @@ pub(crate) fn yaml(bytes: &[u8]) -> Outcome<(Value, Vec<String>)> {
 /// # Errors
 /// 400 for what is no YAML, more than one document, or too much behind little (aliases).
 pub fn parse_yaml(bytes: &[u8]) -> Result<(Value, Vec<String>), Status> {
+    // Aliases make no more of a body than it could have been without them.
+    let budget = serde_saphyr::budget! { max_total_scalar_bytes: MAX_BODY_BYTES };
     // Whether a key may occur twice is for the field validation to say, as in JSON.
     // `0644` is octal for upstream, whose YAML is older.
-    let options = serde_saphyr::options! { duplicate_keys: serde_saphyr::DuplicateKeyPolicy::PassThrough, legacy_octal_numbers: true };
+    let options = serde_saphyr::options! { duplicate_keys: serde_saphyr::DuplicateKeyPolicy::PassThrough, legacy_octal_numbers: true, budget: budget };
     let document = first_document(bytes);
     let (mut value, duplicates) =
         serde_saphyr::with_deserializer_from_slice_with_options(document, options, |deserializer| decode::parse_other(deserializer))

@@ -46,6 +46,11 @@ impl Connection {
     pub(crate) async fn displaced(&self) {
         self.0.displaced.notified().await;
     }
+
+    /// Asks it to leave when its requests have ended.
+    pub(crate) fn displace(&self) {
+        self.0.displaced.notify_one();
+    }
 }
 
 /// Those that have not been asked to leave, by their numbers, which rise.
@@ -78,7 +83,7 @@ impl Connections {
         let program = most_frequent(of_user().map(|(_, [_, program])| *program));
         let oldest = of_user().find(|(_, holder)| Some(holder[1]) == program);
         if let Some((_, connection)) = oldest.and_then(|(number, _)| self.staying.remove(number)) {
-            connection.0.displaced.notify_one();
+            connection.displace();
         }
     }
 }

@@ -131,6 +131,10 @@ pub(crate) async fn insert_as(
     if meta::resource_version(&object).parse().is_ok_and(|version: u64| version > 0) {
         return Err(Status::failure(500, "", "resourceVersion should not be set on objects to be created").into());
     }
+    // Before defaults and admission multiply its parts; what they add, validation counts.
+    if let Some(excess) = validation::excess(kind, &object, None) {
+        return Err(Status::invalid(kind, meta::name(&object), vec![excess]).into());
+    }
     reset_metadata(state, kind, namespace, &mut object)?;
     let repeated = warnings::repeated_owners(&meta::unite_owner_references(&mut object));
     if let Some(namespace) = namespace.filter(|_| kind.namespaced()) {
@@ -272,7 +276,7 @@ impl<E: Into<Failure>> From<E> for Lost {
 async fn store(review: &Review<'_>, mut object: Value, turn: Option<&Op>) -> Result<Arc<Decoded>, Lost> {
     let Review { state, by, kind, namespace, asked, dry_run, .. } = *review;
     let key: Arc<str> = keys::object(kind, namespace, meta::name(&object)).into();
-    let value = keys::encode(&object)?;
+    let value = keys::encode_within_limit(&object, 0)?;
     for _ in 0..=MAX_WRITE_RETRIES {
         let change = quota::Change { kind, namespace, asked, old: None, new: Some(&object) };
         let charge = quota::charge(state, change).await?;

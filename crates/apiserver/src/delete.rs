@@ -12,7 +12,9 @@ use piecework_json::Value;
 use piecework_store::{Error as StoreError, Expect, Op, Transaction};
 
 use crate::{
+    access::nodes,
     admission::quota,
+    authentication::Identity,
     delete_options::{self, DeleteOptions},
     deletion::{self, Plan},
     failure::{Failure, Outcome},
@@ -43,7 +45,7 @@ pub(crate) async fn delete(exchange: &Exchange, path: &ResourcePath, name: &str,
     let representation = negotiation::representation(&exchange.headers, Shape::One)?;
     let bytes = exchange.read(content).await?;
     let options = delete_options::read(&exchange.headers, &exchange.query, &bytes)?;
-    let mut deleted = remove(&exchange.state, kind, path.namespace.as_deref(), name, &options).await?;
+    let mut deleted = remove(&exchange.state, &exchange.caller, kind, path.namespace.as_deref(), name, &options).await?;
     if deleted.removed {
         deletion::mark_removed(kind, &mut deleted.object, exchange.state.now());
     }
@@ -76,7 +78,7 @@ pub(crate) async fn delete_collection(exchange: &Exchange, path: &ResourcePath, 
     .await?;
     let mut warnings = Vec::new();
     for names in names.chunks(DELETIONS_AT_ONCE) {
-        let removals = names.iter().map(|name| remove(&exchange.state, kind, namespace, name, &options));
+        let removals = names.iter().map(|name| remove(&exchange.state, &exchange.caller, kind, namespace, name, &options));
         for removal in join_all(removals).await {
             match removal {
                 Ok(done) => warnings.extend(done.warnings.into_iter().filter(|warning| !warnings.contains(warning)).collect::<Vec<_>>()),
@@ -93,6 +95,7 @@ pub(crate) async fn delete_collection(exchange: &Exchange, path: &ResourcePath, 
 /// Removes or marks one object, trying again when it changes in between.
 pub(crate) async fn remove(
     state: &Arc<State>,
+    by: &Identity,
     kind: &'static Kind,
     namespace: Option<&str>,
     name: &str,
@@ -107,6 +110,7 @@ pub(crate) async fn remove(
     for _ in 0..=MAX_WRITE_RETRIES {
         let Some(current) = entry else { return Err(Status::not_found(kind, name).into()) };
         let object = state.decoded.get(kind, &current)?.object.clone();
+        nodes::check_own(by, kind, &object)?;
         check_preconditions(kind, name, options, &object)?;
         let (plan, warnings) = deletion::plan(kind, &object, options, state.now());
         let (mut after, removed) = match plan {

@@ -72,6 +72,7 @@ impl Eviction<'_> {
         for _ in 0..=MAX_WRITE_RETRIES {
             let found = get::stored(self.state(), self.kind, Some(self.namespace), self.name).await?;
             let pod = &found.object;
+            crate::access::nodes::check_own(&self.exchange.caller, self.kind, pod)?;
             // Before anything is charged: a refused eviction costs nothing.
             delete::check_preconditions(self.kind, self.name, options, pod)?;
             // Who looked at this Pod must not delete another one of its name.
@@ -90,19 +91,32 @@ impl Eviction<'_> {
                 return self.delete(&exactly).await;
             }
             let mark = put(self.kind, self.namespace, pod, &self.marked(pod))?;
-            match self.state().store.commit(Transaction { ops: charge.into_iter().chain([mark]).collect(), relaxed: false }).await {
-                // The version was the one asked for when the Pod was marked; what happens to the Pod from now on is part of its end.
-                Ok(_) => return self.delete(&DeleteOptions { resource_version: None, ..exactly }).await,
-                Err(StoreError::Conflict { .. }) => {}
-                Err(error) => return Err(error.into()),
+            if self.mark_and_delete(charge.into_iter().chain([mark]).collect(), exactly).await? {
+                return Ok(());
             }
         }
         // Everybody evicts at once: the next try finds the budget at rest.
         Err(Status::too_many_requests("Too many requests, please try again later.", RETRY_AFTER_SECONDS).into())
     }
 
+    /// Goes on when the request is given up: a Pod that is marked and charged must go. Out: false when something had changed.
+    async fn mark_and_delete(&self, ops: Vec<Op>, options: DeleteOptions) -> Outcome<bool> {
+        let (state, by, kind) = (Arc::clone(self.state()), Arc::clone(&self.exchange.caller), self.kind);
+        let (namespace, name) = (self.namespace.to_owned(), self.name.to_owned());
+        let both = tokio::spawn(async move {
+            match state.store.commit(Transaction { ops, relaxed: false }).await {
+                Err(StoreError::Conflict { .. }) => return Ok(false),
+                outcome => outcome?,
+            };
+            // The version was the one asked for when the Pod was marked; what happens to the Pod from now on is part of its end.
+            let options = DeleteOptions { resource_version: None, ..options };
+            delete::remove(&state, &by, kind, Some(&namespace), &name, &options).await.map(|_| true)
+        });
+        both.await.map_err(|error| Status::internal(error.to_string()))?
+    }
+
     async fn delete(&self, options: &DeleteOptions) -> Outcome<()> {
-        delete::remove(self.state(), self.kind, Some(self.namespace), self.name, options).await.map(|_| ())
+        delete::remove(self.state(), &self.exchange.caller, self.kind, Some(self.namespace), self.name, options).await.map(|_| ())
     }
 
     /// The write that takes the Pod from what its budget allows. Without a budget there is nothing to ask.

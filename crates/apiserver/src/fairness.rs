@@ -52,9 +52,6 @@ pub const SEAT_PATIENCE: Duration = Duration::from_secs(15);
 /// When a client should ask again that found no place, in seconds (upstream's).
 pub const FULL_RETRY_SECONDS: u32 = 1;
 
-/// Subresources whose answer comes from a node.
-const FROM_NODES: &[&str] = &["log", "exec", "attach", "portforward"];
-
 /// The seats of one server.
 pub(crate) struct Fairness {
     reads: Seats,
@@ -183,14 +180,9 @@ impl Exchange {
         };
     }
 
-    /// To be called before a request is worked on. Those with a body, and lists, get their seats later.
-    pub(crate) async fn sit(&self, target: &Target, verb: Verb) -> Outcome<()> {
-        let works = match target {
-            Target::Resource(path) => !path.subresource.as_deref().is_some_and(|part| FROM_NODES.contains(&part)),
-            Target::OpenApiV2 | Target::OpenApiV3(_) => true,
-            _ => false,
-        };
-        if works && verb == Verb::Get { self.wait_for_seat(Work::Read).await } else { Ok(()) }
+    /// To be called before an object or a document is read.
+    pub(crate) async fn sit_to_read(&self) -> Outcome<()> {
+        self.wait_for_seat(Work::Read).await
     }
 
     /// To be called before a collection is read. `bytes`: stored ones that may have to be looked at.

@@ -20,9 +20,11 @@ use crate::{
 
 pub(crate) async fn get(exchange: &Exchange, path: &ResourcePath, name: &str) -> Outcome<Answer> {
     let representation = negotiation::representation(&exchange.headers, Shape::One)?;
+    // A revision of the future is waited for without a seat.
     if let Some(text) = exchange.query.text("resourceVersion") {
         revisions::reached(&exchange.state, revisions::parse(text)?).await?;
     }
+    exchange.sit_to_read().await?;
     let object = stored(&exchange.state, path.kind, path.namespace.as_deref(), name).await?;
     Ok(Answer::ok(render::stored(&exchange.state, path.kind, &object, representation, &exchange.query)?))
 }

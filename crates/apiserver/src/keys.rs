@@ -42,6 +42,15 @@ pub(crate) fn encode(object: &Value) -> Outcome<Bytes> {
     encoded.map_err(|error| Status::internal(error.to_string()).into())
 }
 
+/// Most stored bytes of an object that a request makes or lets grow. More than a body: defaults and owners come on top.
+pub const MAX_OBJECT_BYTES: usize = 8 << 20;
+
+/// [`encode`] for what a client has asked for. `before`: the bytes that it has now.
+pub(crate) fn encode_within_limit(object: &Value, before: usize) -> Outcome<Bytes> {
+    let bytes = encode(object)?;
+    if bytes.len() > MAX_OBJECT_BYTES.max(before) { Err(Status::too_large(MAX_OBJECT_BYTES).into()) } else { Ok(bytes) }
+}
+
 /// What `encode` wrote, as clients get it: with its resourceVersion and the end of a line. None for other bytes.
 pub(crate) fn versioned(stored: &[u8], revision: Revision) -> Option<Bytes> {
     let (before, after) = around_version(stored)?;

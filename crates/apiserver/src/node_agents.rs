@@ -135,7 +135,11 @@ fn authority(node: &Value) -> Option<String> {
         .find_map(|wanted| addresses.iter().find(|address| address["type"] == *wanted))
         .and_then(|address| address["address"].as_str())?;
     let port = node["status"]["daemonEndpoints"]["kubeletEndpoint"]["Port"].as_i64().filter(|port| *port > 0).unwrap_or(DEFAULT_AGENT_PORT);
-    Some(if address.contains(':') { format!("[{address}]:{port}") } else { format!("{address}:{port}") })
+    // The node writes this, and it becomes part of a URL: with a path in it, it could send the server to any Pod of any node.
+    match address.parse::<std::net::IpAddr>() {
+        Ok(address) => Some(std::net::SocketAddr::new(address, u16::try_from(port).ok()?).to_string()),
+        Err(_) => piecework_api::names::dns_subdomain(&address.to_ascii_lowercase()).is_empty().then(|| format!("{address}:{port}")),
+    }
 }
 
 #[cfg(test)]
@@ -153,6 +157,8 @@ mod tests {
             ),
             (node(json!([{"type": "Hostname", "address": "h"}]), Value::Null), Some("h:10250")),
             (node(json!([{"type": "InternalIP", "address": "::1"}]), json!(4)), Some("[::1]:4")),
+            (node(json!([{"type": "InternalIP", "address": "x]@10.0.0.2:10250/exec/a/b/c?command=id#"}]), json!(4)), None),
+            (node(json!([{"type": "Hostname", "address": "other/exec#"}]), json!(4)), None),
             (node(json!([]), json!(4)), None),
             (json!({}), None),
         ];

@@ -200,7 +200,6 @@ async fn dispatch(exchange: &mut Exchange, vouched: Option<Caller>, asked: &Aske
         return proxy::proxy(exchange, resource, (method, uri), body).await;
     }
     body::expected(&exchange.headers, &body)?;
-    exchange.sit(target, verb).await?;
     match target {
         Target::Resource(resource) => return resource_request(exchange, resource, verb, body).await,
         Target::CreateOnly { resource, namespace } => {
@@ -212,6 +211,9 @@ async fn dispatch(exchange: &mut Exchange, vouched: Option<Caller>, asked: &Aske
         Target::Unknown => return Err(discovery::nothing_at(path)),
         _ if verb != Verb::Get => return Err(method_not_allowed(verb, path)),
         _ => {}
+    }
+    if matches!(target, Target::OpenApiV2 | Target::OpenApiV3(_)) {
+        exchange.sit_to_read().await?;
     }
     let headers = &exchange.headers;
     match target {

@@ -13,6 +13,7 @@ use hyper_util::{
     rt::{TokioExecutor, TokioIo, TokioTimer},
     server::conn::auto,
 };
+use piecework_api::status::Status;
 use tokio::{
     net::{TcpListener, TcpStream},
     sync::watch,
@@ -27,7 +28,7 @@ use crate::{
     intake::Intake,
     keepalive,
     refusal_pacing::Refusals,
-    request,
+    request, respond,
     state::{Peer, State, Stop},
 };
 
@@ -61,6 +62,8 @@ pub(crate) async fn serve(
 ) -> io::Result<()> {
     // Upgrade requests arrive as HTTP/1.1, so h2 is never offered alone.
     tls.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
+    // A resumed session has the certificate of its first connection, which may have ended and been renewed since.
+    (tls.session_storage, tls.send_tls13_tickets) = (Arc::new(rustls::server::NoServerSessionStorage {}), 0);
     let acceptor = TlsAcceptor::from(Arc::new(tls));
     let (stop, stopping) = watch::channel(false);
     let (intake, leaving) = (Intake::new(), LEAVING_CONNECTIONS.min(most_connections.div_ceil(2)));
@@ -125,6 +128,8 @@ async fn connection(
     let caller = certificate
         .and_then(|certificate| authentication::from_certificate(certificate))
         .map(|identity| Caller(Arc::new(identity.known())));
+    // The handshake has looked at its dates, but a connection may last longer.
+    let ends = certificate.and_then(|certificate| authentication::end_of_certificate(certificate));
     let stop = Stop(stopping.clone());
     let refusals = Arc::new(Refusals::default());
     let of_requests = own.clone();
@@ -133,6 +138,11 @@ async fn connection(
         let (state, caller, mut stop, refusals) = (state.clone(), caller.clone(), stop.clone(), refusals.clone());
         async move {
             let came = Instant::now();
+            if ends.is_some_and(|ends| state.now().as_second() > ends) {
+                // Who has a new one shows it with the next connection.
+                own.displace();
+                return Ok(respond::failure(&Status::unauthorized().into(), request.headers()));
+            }
             let mut request = request.map(Body::new);
             let certified = caller.as_ref().map(|caller| &*caller.0);
             intake.request(certified, peer.0, request.headers(), &own).await;

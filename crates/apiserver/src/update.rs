@@ -143,6 +143,7 @@ pub(crate) async fn write(
         let Some(current) = entry else { return Err(Status::not_found(write.kind, write.name).into()) };
         let decoded = state.decoded.get(write.kind, &current)?;
         let old = &decoded.object;
+        crate::access::nodes::check_own(write.by, write.kind, old)?;
         let mut wanted = make(old)?;
         let repeated = meta::unite_owner_references(&mut wanted.object);
         let sent = wanted.object.get_mut("metadata").and_then(Value::as_object_mut).and_then(|map| map.remove("managedFields"));
@@ -177,7 +178,7 @@ pub(crate) async fn write(
         }
         let expect = Expect::Revision(current.mod_revision);
         let gone = deletion::complete(write.kind, &new);
-        let value = if gone { None } else { Some(keys::encode(&new)?) };
+        let value = if gone { None } else { Some(keys::encode_within_limit(&new, current.value.len())?) };
         if let bytes @ 1.. = value.as_ref().map_or(0, |value| value.len().saturating_sub(current.value.len())) {
             capacity::check(state, write.by, &key, Growth::LargerObject(bytes))?;
         }

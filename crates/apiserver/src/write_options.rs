@@ -67,7 +67,7 @@ fn read_for(query: &Query, kind: &str, mode: Mode) -> Outcome<WriteOptions> {
     if manager.len() > MAX_FIELD_MANAGER {
         errors.push(FieldError::too_long("fieldManager", MAX_FIELD_MANAGER));
     }
-    for (position, character) in manager.char_indices().filter(|(_, character)| character.is_control()) {
+    for (position, character) in manager.char_indices().take(MAX_FIELD_MANAGER).filter(|(_, character)| character.is_control()) {
         let detail = format!("invalid character U+{:04X} (at position {position})", u32::from(character));
         errors.push(FieldError::invalid("fieldManager", manager, detail));
     }

@@ -5,6 +5,8 @@
 
 use std::collections::BTreeMap;
 
+use piecework_api::status::MAXIMUM_SHOWN_BYTES;
+
 use super::{
     Rule,
     rule::{covers_path, covers_resource, has},
@@ -21,14 +23,7 @@ pub(super) enum Missing {
 
 /// The parts of `wanted` that no single rule of `held` covers; those that differ only in their verb come together.
 pub(super) fn missing(held: &[Rule], wanted: &[Rule]) -> Missing {
-    let parts: usize = wanted
-        .iter()
-        .map(|rule| {
-            rule.verbs.len()
-                * (rule.api_groups.len() * rule.resources.len() * rule.resource_names.len().max(1) + rule.non_resource_urls.len())
-        })
-        .fold(0, usize::saturating_add);
-    if parts > MAX_SINGLE_PERMISSIONS {
+    if wanted.iter().map(weight).fold(0, usize::saturating_add) > MAX_SINGLE_PERMISSIONS {
         return Missing::TooMany;
     }
     let mut left: BTreeMap<Rule, Vec<String>> = BTreeMap::new();
@@ -42,6 +37,15 @@ pub(super) fn missing(held: &[Rule], wanted: &[Rule]) -> Missing {
         }
     }
     Missing::Rules(left.into_iter().map(|(rule, verbs)| Rule { verbs, ..rule }).collect())
+}
+
+/// How many single permissions a rule has. Each is a copy of its texts, so those of a rule with long ones count as several.
+fn weight(rule: &Rule) -> usize {
+    let product = |factors: &[usize]| factors.iter().copied().fold(1, usize::saturating_mul);
+    let texts = [&rule.verbs, &rule.api_groups, &rule.resources, &rule.resource_names, &rule.non_resource_urls];
+    let longest = texts.into_iter().flatten().map(String::len).max().unwrap_or(0);
+    let targets = product(&[rule.api_groups.len(), rule.resources.len(), rule.resource_names.len().max(1)]);
+    product(&[rule.verbs.len(), targets.saturating_add(rule.non_resource_urls.len()), 1 + longest / MAXIMUM_SHOWN_BYTES])
 }
 
 fn single_permissions(rule: &Rule) -> Vec<Rule> {

@@ -115,6 +115,19 @@ async fn claim_of_volume(state: &State, volume: &str) -> Outcome<Option<(String,
     Ok(claim["namespace"].as_str().zip(claim["name"].as_str()).map(|(namespace, name)| (namespace.to_owned(), name.to_owned())))
 }
 
+/// Refuses a node the change of another's Pod. Its request was allowed by a name, which may be another Pod's when its body has come.
+pub(crate) fn check_own(by: &Identity, kind: &Kind, stored: &Value) -> Outcome<()> {
+    match name_of(by) {
+        Some(node) if kind.kind == "Pod" && stored["spec"]["nodeName"] != node => Err(Status::forbidden(
+            kind,
+            meta::name(stored),
+            &format!("node {node:?} can only change pods with spec.nodeName set to itself"),
+        )
+        .into()),
+        _ => Ok(()),
+    }
+}
+
 /// Refuses what a node writes about others: its body names another node, or labels and taints that are not the node's to set. `old` is None
 /// for a new object.
 pub(crate) fn check_write(by: &Identity, kind: &Kind, old: Option<&Value>, new: &Value) -> Outcome<()> {

@@ -101,10 +101,6 @@ fn key(quota: &Value) -> String {
 fn write(quota: &Value, expect: Expect, used: &Amounts) -> Outcome<Charged> {
     let mut next = quota.clone();
     next["status"] = quota::status(quota, used);
-    // The controller says what is enforced when the limits change; until then the old ones are shown.
-    if quota["status"]["hard"].is_object() {
-        next["status"]["hard"] = quota["status"]["hard"].clone();
-    }
     Ok(Charged { key: key(quota).into(), expect, value: keys::encode(&next)?, quota: next })
 }
 

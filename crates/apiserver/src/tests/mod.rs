@@ -12,6 +12,7 @@ mod delete;
 mod discovery;
 mod errors;
 mod habits;
+mod hostile;
 mod listing;
 mod long_answers;
 mod objects;

@@ -90,3 +90,20 @@ async fn certificates_decide_and_shutdown_ends_watches() {
     drop(silent);
     assert!(TcpStream::connect(address).await.is_err());
 }
+
+#[tokio::test]
+async fn a_certificate_ends_also_on_an_open_connection() {
+    let server = server().await;
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let jobs = format!("https://{}{JOBS}", listener.local_addr().unwrap());
+    let (_stop, shutdown) = watch::channel(false);
+    let (api, tls) = (server.api.clone(), server.pki.server_config(&[]).unwrap());
+    tokio::spawn(async move { api.serve(listener, tls, shutdown).await });
+    let admin = client(server.pki.client_config("admin", &["system:masters"]).unwrap());
+    for (now, code) in [("2026-01-01T00:00:00Z", 200), ("2200-01-01T00:00:00Z", 401)] {
+        *server.now.lock().unwrap() = now.parse().unwrap();
+        let response = admin.request(request("GET", &jobs, &[], Body::empty())).await.unwrap();
+        assert_eq!(response.status(), code);
+        response.into_body().collect().await.unwrap();
+    }
+}

@@ -47,7 +47,8 @@ const LEEWAY: i64 = 60;
 impl Claims {
     /// Those of `audiences` that the token is for; why not, when it is for none of them or not valid now.
     pub(super) fn accepted(&self, now: Timestamp, audiences: &[String]) -> Result<Vec<String>, String> {
-        let meant: Vec<String> = self.aud.iter().filter(|audience| audiences.contains(audience)).cloned().collect();
+        let wanted: std::collections::BTreeSet<&String> = audiences.iter().collect();
+        let meant: Vec<String> = self.aud.iter().filter(|audience| wanted.contains(audience)).cloned().collect();
         if meant.is_empty() {
             let (own, asked) = (quoted(&self.aud), quoted(audiences));
             return Err(format!("token audiences {own} is invalid for the target audiences {asked}"));
