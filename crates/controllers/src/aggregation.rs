@@ -39,15 +39,13 @@ struct Shell {
 impl Shell {
     async fn sync(&self) -> Result<Again, kube::Error> {
         let api: Api<ClusterRole> = Api::all(self.client.clone());
-        let mut all = self.roles.list();
-        for place in 0..all.len() {
-            let role = all[place].clone();
-            let Some(rules) = aggregation::changed_rules(&role, &all) else { continue };
+        let all = self.roles.list();
+        for role in &all {
+            let Some(rules) = aggregation::changed_rules(role, &all) else { continue };
             let name = role.metadata.name.as_deref().unwrap_or_default();
             let document = json!({"metadata": {"resourceVersion": role.metadata.resource_version}, "rules": rules});
             match patch(&api, name, FIELD_MANAGER, &Patch::Merge(document)).await {
-                // The others sum up what it is now: two roles that select each other would swap their rules for ever.
-                Ok(written) => all[place] = Arc::new(written),
+                Ok(_) => {}
                 // The cache is behind: the change that made it so brings us back.
                 Err(error) if is_conflict(&error) || is_not_found(&error) => {}
                 Err(error) => return Err(error),

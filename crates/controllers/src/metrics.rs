@@ -27,6 +27,9 @@ struct Bounds {
     count: usize,
 }
 
+/// The reasons for which this controller lets a Job fail. Whoever writes a status may make up others, and each would be a label for ever.
+const FAILURES: [&str; 5] = ["BackoffLimitExceeded", "DeadlineExceeded", "FailedIndexes", "MaxFailedIndexesExceeded", "PodFailurePolicy"];
+
 const fn counter(name: &'static str, help: &'static str) -> Family {
     Family { name, help, bounds: None }
 }
@@ -166,7 +169,7 @@ impl Metrics {
         let labels = [
             ("completion_mode", completion_mode),
             ("result", result(failure.is_none(), "succeeded", "failed")),
-            ("reason", failure.unwrap_or_default()),
+            ("reason", failure.map_or("", |reason| FAILURES.iter().find(|known| **known == reason).unwrap_or(&"Other"))),
         ];
         self.count(&FINISHED, &labels, 1);
     }

@@ -1,6 +1,7 @@
 //! The Pod garbage collector's shell (spec/jobs.md 9.8): looks every 20 s, and sooner after many new Pods.
 //!
-//! In: the Pod and Node caches, the clock. Out: Pods failed and force-deleted. Never: takes a node for gone without asking the API server.
+//! In: the Pod and Node caches, the clock. Out: Pods failed and force-deleted; stale marks to leave taken back. Never: takes a node for
+//! gone without asking the API server.
 
 use crate::{
     Tasks,
@@ -15,8 +16,12 @@ use piecework_client::{
     clock::Clock,
     informer::{Cache, Delta, object_key},
     patch::{Patch, is_not_found, patch_status},
+    path::find,
 };
-use piecework_reconcile::podgc::{self, Cause, INTERVAL, NODE_GONE_MESSAGE, Removal, TERMINATED_THRESHOLD};
+use piecework_reconcile::{
+    ownership::ObjectRef,
+    podgc::{self, Cause, INTERVAL, NODE_GONE_MESSAGE, Removal, TERMINATED_THRESHOLD},
+};
 use serde_json::{Value, json};
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -76,6 +81,11 @@ impl Shell {
             }
         });
         removed.await;
+        for pod in pods.iter().filter(|pod| podgc::is_spared(pod, now)) {
+            if let Err(error) = self.unmark(pod, now).await {
+                tracing::debug!(pod = pod.metadata.name, %error, "a Pod stays marked to leave; the next look tries again");
+            }
+        }
         missing
     }
 
@@ -95,9 +105,19 @@ impl Shell {
         writes::delete(&api, &removal.pod, PropagationPolicy::Background, Some(0)).await.map(drop)
     }
 
+    /// Only as it was seen: it may be marked anew.
+    async fn unmark(&self, pod: &Pod, now: jiff::Timestamp) -> Result<(), kube::Error> {
+        let pod = ObjectRef::of(&pod.metadata);
+        let mut condition = writes::disruption_target(None, "", "", now);
+        condition["status"] = json!("False");
+        let document = json!({"metadata": {"resourceVersion": pod.resource_version}, "status": {"conditions": [condition]}});
+        let api: Api<Pod> = Api::namespaced(self.client.clone(), &pod.namespace);
+        patch_status::<Pod>(&api, &pod.name, FIELD_MANAGER, &Patch::Strategic(document)).await.map(drop)
+    }
+
     async fn node_exists(&self, removal: &Removal, pods: &[Arc<Pod>]) -> Result<bool, kube::Error> {
         let Some(node) = shown(removal, pods).and_then(|pod| pod.spec.as_ref()?.node_name.clone()) else { return Ok(true) };
-        Ok(Api::<Node>::all(self.client.clone()).get_opt(&node).await?.is_some())
+        Ok(find(&Api::<Node>::all(self.client.clone()), &node).await?.is_some())
     }
 }
 

@@ -39,7 +39,8 @@ pub(crate) fn start(informers: &mut Informers, client: &Client, clock: &Arc<dyn 
     informers.quotas.informer.add_handler(move |delta: &Delta<ResourceQuota>| {
         let matters = match delta {
             Delta::Added(_) => true,
-            Delta::Updated { old, new } => old.spec != new.spec || !settled(new),
+            // Not at each charge: a count that loses against one is tried again after a pause.
+            Delta::Updated { old, new } => old.spec != new.spec || (settled(old) && !settled(new)),
             Delta::Deleted(_) => false,
         };
         if matters {
@@ -96,9 +97,11 @@ impl Shell {
         quota["status"] = quota::status(&quota, &used);
         if quota != found {
             let counted: DynamicObject = piecework_json::from_value(&quota)?;
-            let _: DynamicObject = quotas.replace_status(&name, &writes::parameters(), &counted).await?;
-            // Once more when whatever began before the quota was there has ended.
-            return Ok(Again::After(limits::RETRY_BASE));
+            let written: DynamicObject = quotas.replace_status(&name, &writes::parameters(), &counted).await?;
+            // Once more when whatever began before the quota was there has ended. What is empty the server leaves out: that is no change.
+            if written.metadata.resource_version != counted.metadata.resource_version {
+                return Ok(Again::After(limits::RETRY_BASE));
+            }
         }
         Ok(Again::After(limits::QUOTA_RECOUNT))
     }

@@ -25,6 +25,7 @@ use piecework_client::{
     informer::{Cache, Delta},
     owner::object_reference,
     patch::{Patch, is_already_exists, is_conflict, is_not_found, patch, patch_status},
+    path::find,
     recorder::{EventNote, EventType, Recorder},
     workqueue::Workqueue,
 };
@@ -35,7 +36,7 @@ use piecework_reconcile::{
 use piecework_scheduler::claims;
 use serde_json::{Value, json};
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     io,
     os::unix::fs::PermissionsExt,
     path::{Path, PathBuf},
@@ -235,7 +236,8 @@ impl Shell {
             usage.insert((of.namespace, of.name), all);
         }
         let host = self.host.as_ref().map(|host| host.node.as_str());
-        self.told().retain(|uid, _| claims.iter().any(|claim| ownership::uid(&claim.metadata) == uid));
+        let present: BTreeSet<&str> = claims.iter().map(|claim| ownership::uid(&claim.metadata)).collect();
+        self.told().retain(|uid, _| present.contains(uid.as_str()));
         volumes::reconcile(&World { claims: &claims, volumes: &volumes, classes: &classes, nodes: &nodes, host, usage: &usage })
     }
 
@@ -319,7 +321,7 @@ impl Shell {
 
     async fn is_gone(&self, of: &ObjectReference) -> Result<bool, kube::Error> {
         let claims: Api<PersistentVolumeClaim> = Api::namespaced(self.client.clone(), of.namespace.as_deref().unwrap_or_default());
-        let found = claims.get_opt(of.name.as_deref().unwrap_or_default()).await?;
+        let found = find(&claims, of.name.as_deref().unwrap_or_default()).await?;
         Ok(found.is_none_or(|found| found.metadata.uid != of.uid))
     }
 

@@ -1,7 +1,7 @@
 //! Pods that nobody else will clean up (spec/jobs.md 9.8).
 //!
 //! In: all Pods, the nodes that exist and which of them are out of service, since when a node is missing, a threshold. Out: Pods to delete
-//! at once, and how to fail them before. Never: a look-up.
+//! at once, and how to fail them before; Pods that were to leave and did not. Never: a look-up.
 
 use crate::{job::pods, node, ownership::ObjectRef};
 use jiff::{SignedDuration, Timestamp};
@@ -17,6 +17,8 @@ pub const INTERVAL: SignedDuration = SignedDuration::from_secs(20);
 pub const QUARANTINE: SignedDuration = SignedDuration::from_secs(40);
 /// How many ended Pods are kept.
 pub const TERMINATED_THRESHOLD: usize = 12_500;
+/// How long a Pod may have the condition DisruptionTarget without being deleted (as in upstream's disruption controller).
+pub const DISRUPTION_TIMEOUT: SignedDuration = SignedDuration::from_secs(120);
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Removal {
@@ -104,12 +106,23 @@ fn evicted(pod: &Pod) -> bool {
     pod.status.as_ref().is_some_and(|status| status.reason.as_deref() == Some("Evicted"))
 }
 
+/// Whether somebody has marked it to leave, and did not come to delete it. The mark is taken back: or a later failure of its own would
+/// count as a disruption. A node ends those that it marks itself.
+pub fn is_spared(pod: &Pod, now: Timestamp) -> bool {
+    let mut conditions = pod.status.iter().flat_map(|status| status.conditions.iter().flatten());
+    let Some(mark) = conditions.find(|condition| condition.type_ == "DisruptionTarget" && condition.status == "True") else { return false };
+    pod.metadata.deletion_timestamp.is_none()
+        && !matches!(pod.status.as_ref().and_then(|status| status.phase.as_deref()), Some("Succeeded" | "Failed"))
+        && mark.reason.as_deref() != Some("TerminationByKubelet")
+        && mark.last_transition_time.as_ref().is_some_and(|since| now.duration_since(since.0) >= DISRUPTION_TIMEOUT)
+}
+
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
     use k8s_openapi::{
-        api::core::v1::{PodSpec, PodStatus},
+        api::core::v1::{PodCondition, PodSpec, PodStatus},
         apimachinery::pkg::apis::meta::v1::Time,
     };
 
@@ -125,6 +138,23 @@ mod tests {
         pod.spec = Some(PodSpec { node_name: Some(node.into()), ..PodSpec::default() });
         pod.status = Some(PodStatus { phase: Some(phase.into()), reason: Some(reason.into()), ..PodStatus::default() });
         Arc::new(pod)
+    }
+
+    #[test]
+    fn who_is_spared() {
+        for (phase, deleting, reason, now, spared) in [
+            ("Running", false, "PreemptionByScheduler", 120, true),
+            ("Running", false, "PreemptionByScheduler", 119, false),
+            ("Running", true, "PreemptionByScheduler", 120, false),
+            ("Failed", false, "PreemptionByScheduler", 120, false),
+            ("Running", false, "TerminationByKubelet", 120, false),
+        ] {
+            let mut pod = Arc::unwrap_or_clone(pod("p", "n", phase, deleting, 0, ""));
+            let (type_, status, reason) = ("DisruptionTarget".into(), "True".into(), Some(reason.into()));
+            let mark = PodCondition { type_, status, reason, last_transition_time: Some(Time(at(0))), ..PodCondition::default() };
+            pod.status.as_mut().unwrap().conditions = Some(vec![mark]);
+            assert_eq!(is_spared(&pod, at(now)), spared, "{pod:?} {now}");
+        }
     }
 
     #[test]

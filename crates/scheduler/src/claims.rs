@@ -184,6 +184,8 @@ impl Claims {
     fn can_be_made(&self, claim: &PersistentVolumeClaim, node: &Node) -> bool {
         match self.delayed.get(class(claim)).map(String::as_str) {
             None | Some(NO_PROVISIONER) => false,
+            // It would refuse for ever, and the Pod would keep its room meanwhile.
+            Some(PROVISIONER) if claim.spec.as_ref().is_some_and(|spec| spec.selector.is_some()) => false,
             Some(PROVISIONER) => self.host.as_deref() == Some(filter::name(node)),
             Some(_) => true,
         }

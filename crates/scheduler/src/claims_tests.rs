@@ -304,3 +304,10 @@ fn a_pod_that_waits_in_vain_is_told() {
         assert_eq!(told(&schedule(&nodes(&["one", "two"]), &[], &[pod], &Default::default(), &storage, &[])), expected, "{node}");
     }
 }
+
+#[test]
+fn no_directory_is_made_for_a_claim_with_a_selector() {
+    let picky = claim("c", json!({"storageClassName": "local", "selector": {"matchLabels": {"a": "b"}}}), json!({}));
+    let claims = Claims::new(vec![picky], Vec::new(), &classes(), Some("one"));
+    assert_eq!(claims.find(&user("p", &["c"], json!({})), &nodes(&["one"])[0], &BTreeSet::new()), Err(NOT_FOUND));
+}

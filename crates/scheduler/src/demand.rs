@@ -71,12 +71,12 @@ impl Demand {
         let mut sidecars = Amounts::new();
         let mut peak = Amounts::new();
         for container in spec.init_containers.iter().flatten() {
-            let own = requests(container.resources.as_ref());
-            let mut now = sidecars.clone();
-            add(&mut now, &own);
+            // Only what it asks for itself: the sidecars' other resources are part of what runs.
+            let mut now = requests(container.resources.as_ref());
+            now.iter_mut().for_each(|(name, amount)| *amount = amount.plus(sidecars.get(name).copied().unwrap_or_default()));
             raise(&mut peak, &now);
             if sidecar(container) {
-                sidecars = now;
+                sidecars.extend(now);
             }
         }
         add(&mut running, &sidecars);

@@ -21,6 +21,7 @@ use kube::{Api, Client};
 use piecework_client::{
     clock::Clock,
     informer::{Cache, Delta, object_key},
+    path::find,
     recorder::Recorder,
     workqueue::Workqueue,
 };
@@ -118,7 +119,7 @@ impl Controller {
         let mut gone = BTreeSet::new();
         for entry in cron::unseen(cron_job, jobs) {
             let (name, uid) = (entry.name.unwrap_or_default(), entry.uid.unwrap_or_default());
-            let found = if name.is_empty() { Ok(None) } else { api.get_opt(&name).await };
+            let found = find(&api, &name).await;
             let found = found.inspect_err(|error| {
                 self.applier.tell(cron_job, cron::Event::warning("FailedGet", format!("Get job: {}", said(error))));
             })?;

@@ -31,6 +31,7 @@ use listing::Listing;
 use piecework_client::{
     clock::Clock,
     informer::{Cache, Delta, object_key},
+    path::find,
     recorder::{EventNote, EventType, Recorder},
     workqueue::Workqueue,
 };
@@ -226,7 +227,7 @@ impl Collector {
             None if self.absent.contains(&(kind, key.clone()), &owner.uid) => None,
             None => {
                 let namespace = namespace.filter(|_| self.kinds.namespaced(kind));
-                self.api(kind, namespace).get_opt(&owner.name).await?.map(|object| object.metadata)
+                find(&self.api(kind, namespace), &owner.name).await?.map(|object| object.metadata)
             }
         };
         Ok(match found {

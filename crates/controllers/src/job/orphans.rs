@@ -7,6 +7,7 @@ use crate::{work::Again, writes};
 use k8s_openapi::api::{batch::v1::Job, core::v1::Pod};
 use kube::{Api, Client};
 use piecework_client::informer::Cache;
+use piecework_client::path::find;
 use piecework_reconcile::{
     job::{Settings, orphan},
     ownership::{self, ObjectRef, TRACKING_FINALIZER},
@@ -31,7 +32,7 @@ impl Orphans {
         };
         let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
         let job = match ownership::controller(&pod.metadata) {
-            Some(owner) if owner.kind == "Job" => Api::<Job>::namespaced(self.client.clone(), namespace).get_opt(&owner.name).await?,
+            Some(owner) if owner.kind == "Job" => find(&Api::<Job>::namespaced(self.client.clone(), namespace), &owner.name).await?,
             _ => None,
         };
         let others = adoption::candidates(&self.jobs, &pod);

@@ -75,25 +75,35 @@ pub fn controlled(cron_job: &CronJob, job: &Job) -> bool {
     ownership::controller(&job.metadata).is_some_and(|owner| owner.kind == "CronJob" && owner.uid == ownership::uid(&cron_job.metadata))
 }
 
-/// The status once the Job for `planned` exists: it is listed while it runs. The last planned time never goes back.
+/// The status once the Job for `planned` exists: it is listed while it runs.
 pub fn started(status: &CronJobStatus, job: &Job, planned: Timestamp) -> CronJobStatus {
     let mut status = status.clone();
-    if status.last_schedule_time.as_ref().is_none_or(|last| last.0 < planned) {
-        status.last_schedule_time = Some(Time(planned));
-    }
+    note_time(&mut status, planned);
     let uid = ownership::uid(&job.metadata);
     let active = status.active.get_or_insert_default();
     if history::succeeded(job).is_none() && !active.iter().any(|entry| entry.uid.as_deref() == Some(uid)) {
-        active.push(ObjectReference {
-            api_version: Some("batch/v1".into()),
-            kind: Some("Job".into()),
-            namespace: job.metadata.namespace.clone(),
-            name: job.metadata.name.clone(),
-            uid: Some(uid.to_owned()),
-            resource_version: job.metadata.resource_version.clone(),
-            ..ObjectReference::default()
-        });
+        active.push(entry(job));
     }
     status.active = status.active.filter(|active| !active.is_empty());
     status
+}
+
+/// The last planned time never goes back.
+pub(super) fn note_time(status: &mut CronJobStatus, planned: Timestamp) {
+    if status.last_schedule_time.as_ref().is_none_or(|last| last.0 < planned) {
+        status.last_schedule_time = Some(Time(planned));
+    }
+}
+
+/// The Job in `status.active`.
+pub(super) fn entry(job: &Job) -> ObjectReference {
+    ObjectReference {
+        api_version: Some("batch/v1".into()),
+        kind: Some("Job".into()),
+        namespace: job.metadata.namespace.clone(),
+        name: job.metadata.name.clone(),
+        uid: Some(ownership::uid(&job.metadata).to_owned()),
+        resource_version: job.metadata.resource_version.clone(),
+        ..ObjectReference::default()
+    }
 }

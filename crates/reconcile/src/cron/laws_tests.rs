@@ -148,7 +148,7 @@ proptest! {
                 Act::Delete(which) => {
                     let running = world.running();
                     // Not one that the status has not seen: then nothing remembers it, as when the controller is down.
-                    let known = |name: &String| listed(world.cron_job.status.as_ref(), &world.jobs[name]);
+                    let known = |name: &String| listed(world.cron_job.status.as_ref()).contains(ownership::uid(&world.jobs[name].metadata));
                     let chosen = running.get(which % running.len().max(1)).filter(|name| known(name)).cloned();
                     if let Some(name) = chosen {
                         world.jobs.remove(&name);

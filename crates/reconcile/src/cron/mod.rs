@@ -47,7 +47,8 @@ pub struct Settings {
 
 /// Whether a running Job is not in the status: the cached CronJob may be old, so it is to be read again before the sync.
 pub fn forgotten(cron_job: &CronJob, jobs: &[Arc<Job>]) -> bool {
-    children(cron_job, jobs).iter().any(|job| history::succeeded(job).is_none() && !listed(cron_job.status.as_ref(), job))
+    let listed = listed(cron_job.status.as_ref());
+    children(cron_job, jobs).iter().any(|job| history::succeeded(job).is_none() && !listed.contains(ownership::uid(&job.metadata)))
 }
 
 /// Entries of the status without a Job in the cache: each is to be read live. Those that are gone, or of another UID, go into `reconcile`
@@ -97,41 +98,37 @@ fn children<'a>(cron_job: &CronJob, jobs: &'a [Arc<Job>]) -> Vec<&'a Arc<Job>> {
     children
 }
 
-fn listed(status: Option<&CronJobStatus>, job: &Job) -> bool {
-    let uid = ownership::uid(&job.metadata);
-    status.is_some_and(|status| status.active.iter().flatten().any(|entry| entry.uid.as_deref() == Some(uid)))
+/// UIDs. A CronJob whose Jobs never end has thousands.
+fn listed(status: Option<&CronJobStatus>) -> BTreeSet<String> {
+    status.iter().flat_map(|status| status.active.iter().flatten()).filter_map(|entry| entry.uid.clone()).collect()
 }
 
 /// What has become of the Jobs (7.3, step 2). One that this controller made and had no time to write down counts as if it had: or else,
 /// after a crash, `Forbid` would not hold, and a short history could forget that it ran.
 fn observe(cron_job: &CronJob, children: &[&Arc<Job>], status: &mut CronJobStatus, now: &mut Vec<Event>, once_written: &mut Vec<Event>) {
+    let listed = listed(Some(status));
+    let mut over = BTreeSet::new();
     for job in children {
-        let name = job.metadata.name.as_deref().unwrap_or_default();
-        let ended = history::succeeded(job);
+        let (name, uid) = (job.metadata.name.as_deref().unwrap_or_default(), ownership::uid(&job.metadata));
+        let (ended, planned) = (history::succeeded(job), child::planned_for(cron_job, job));
         // One that was replaced and is held up by somebody's finalizer is on its way out, and was taken from the list for that.
-        let replaced = cron_job.spec.concurrency_policy.as_deref() == Some("Replace")
-            && job.metadata.deletion_timestamp.is_some()
-            && !listed(Some(status), job);
-        if let Some(planned) = child::planned_for(cron_job, job) {
-            let active = status.active.clone();
-            *status = child::started(status, job, planned);
-            if replaced {
-                status.active = active;
-            }
+        let replaced = cron_job.spec.concurrency_policy.as_deref() == Some("Replace") && job.metadata.deletion_timestamp.is_some();
+        if let Some(planned) = planned {
+            child::note_time(status, planned);
         }
-        match ended {
-            None if replaced => {}
-            None if !listed(Some(status), job) => {
+        match (ended, listed.contains(uid)) {
+            (None, false) if replaced => {}
+            (None, false) if planned.is_some() => status.active.get_or_insert_default().push(child::entry(job)),
+            (None, false) => {
                 let message = format!("Saw a job that the controller did not create or forgot: {name}");
                 now.push(Event::warning("UnexpectedJob", message));
             }
-            Some(well) if listed(Some(status), job) => {
-                let uid = ownership::uid(&job.metadata);
-                status.active.iter_mut().for_each(|active| active.retain(|entry| entry.uid.as_deref() != Some(uid)));
+            (Some(well), true) => {
+                over.insert(uid);
                 let condition = if well { "Complete" } else { "Failed" };
                 once_written.push(Event::normal("SawCompletedJob", format!("Saw completed job: {name}, condition: {condition}")));
             }
-            _ => {}
+            (None, true) | (Some(_), false) => {}
         }
         if ended == Some(true)
             && let Some(Time(at)) = job.status.as_ref().and_then(|status| status.completion_time.clone())
@@ -140,6 +137,7 @@ fn observe(cron_job: &CronJob, children: &[&Arc<Job>], status: &mut CronJobStatu
             status.last_successful_time = Some(Time(at));
         }
     }
+    status.active.iter_mut().for_each(|active| active.retain(|entry| !over.contains(entry.uid.as_deref().unwrap_or_default())));
 }
 
 /// Listed Jobs that do not exist any more (7.3, step 3).

@@ -122,9 +122,9 @@ impl Known {
     pub fn learn(&mut self, fact: Fact) {
         match fact {
             Fact::CreationsAsked { count, at } => {
+                self.expect_from(at);
                 self.creations += count;
                 self.refused = false;
-                self.expected_since = Some(at);
             }
             Fact::PodSeen => self.creations = self.creations.saturating_sub(1),
             Fact::CreationsFailed { count } => {
@@ -132,8 +132,8 @@ impl Known {
                 self.refused = true;
             }
             Fact::DeletionAsked { pod_uid, at } => {
+                self.expect_from(at);
                 self.deletions.insert(pod_uid);
-                self.expected_since = Some(at);
             }
             Fact::DeletionFailed { pod_uid } => {
                 self.deletions.remove(&pod_uid);
@@ -158,6 +158,14 @@ impl Known {
                     self.finished = Some(job_uid);
                 }
             }
+        }
+    }
+
+    /// What was given up is forgotten, or else every later request would wait for it anew.
+    fn expect_from(&mut self, at: Timestamp) {
+        if self.expected_since.replace(at).is_some_and(|since| at.duration_since(since) >= EXPECTATION_TIMEOUT) {
+            self.creations = 0;
+            self.deletions.clear();
         }
     }
 
@@ -230,6 +238,16 @@ mod tests {
             known.learn(Fact::DeletionSeen { pod_uid: deleted.into(), at: at(100 + seconds) });
             assert_eq!(known.backoff.failures, expected, "{failed} {deleted} {seconds} {ours}");
         }
+    }
+
+    #[test]
+    fn what_never_came_is_waited_for_once() {
+        let mut known = Known::default();
+        known.learn(Fact::CreationsAsked { count: 1, at: at(0) });
+        known.learn(Fact::DeletionAsked { pod_uid: "lost".into(), at: at(0) });
+        known.learn(Fact::CreationsAsked { count: 1, at: at(300) });
+        known.learn(Fact::PodSeen);
+        assert_eq!(known.waits_until(&Job::default(), at(300)), None);
     }
 
     #[test]
