@@ -25,7 +25,10 @@ pub const MAX_SPDY_STREAMS: usize = 2000;
 pub const MAX_PORTS: usize = 128;
 /// How long a client may take to open all streams of its command (the kubelet's).
 pub const STREAM_CREATION_TIMEOUT: Duration = Duration::from_secs(30);
-/// How long the peer may take to close its side after the last word, before the connection is dropped.
+/// How long the peer may take to read what is on its way at the end, and to close its side, before the connection is dropped. That may be
+/// megabytes for a slow pipe.
+pub const CLOSE_TIMEOUT: Duration = Duration::from_secs(1800);
+/// How long the answer of a forwarded port may go on after its client has ended.
 pub const CLOSE_GRACE: Duration = Duration::from_secs(10);
 /// What lies at least between a command's last output, or else the beginning of its WebSocket, and its last word. Python's client reads all
 /// that has come at once, and then hands out no line of a connection that has ended. kubectl can lose what comes before it has made its

@@ -10,7 +10,7 @@ use tokio::{
 };
 
 use crate::{
-    limits::{CLOSE_GRACE, STREAM_CHUNKS_QUEUED, WRITES_QUEUED},
+    limits::{CLOSE_TIMEOUT, STREAM_CHUNKS_QUEUED, WRITES_QUEUED},
     spdy::Headers,
 };
 
@@ -95,7 +95,7 @@ impl Connection {
             let _ = (&mut self.writer).await;
             let _ = (&mut self.reader).await;
         };
-        let _ = tokio::time::timeout(CLOSE_GRACE, ended).await;
+        let _ = tokio::time::timeout(CLOSE_TIMEOUT, ended).await;
     }
 }
 
