@@ -46,7 +46,8 @@ impl Drop for WayBack {
     fn drop(&mut self) {
         if let Err(error) = self.0.iter().try_for_each(|namespace| setns(namespace, CloneFlags::empty())) {
             // Only a kernel without memory refuses. The thread would do the server's work in a Pod's network; containers outlive this end.
-            tracing::error!(%error, "a thread cannot return to the server's namespaces");
+            // Not by way of the log, whose queue ends with the process.
+            eprintln!("piecework: a thread cannot return to the server's namespaces: {error}");
             std::process::abort();
         }
     }

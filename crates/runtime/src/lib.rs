@@ -87,6 +87,10 @@ pub trait Runtime: Send + Sync + 'static {
     async fn forward(&self, _forwarding: &Forwarding) -> Result<(), Error> {
         Ok(())
     }
+    /// Brings back what `forward` has made, if somebody has taken it away.
+    async fn restore_forwarding(&self) -> Result<(), Error> {
+        Ok(())
+    }
     /// All sandboxes and containers on this machine under this data directory, from disk: what survives a restart. A container whose
     /// start is under way may be missing; `start_container` finds it.
     async fn list(&self) -> Result<Vec<SandboxStatus>, Error>;

@@ -26,7 +26,12 @@ pub struct Mount {
 
 /// Of this process, now.
 pub fn current() -> io::Result<Vec<Mount>> {
-    Ok(parse(&fs::read_to_string("/proc/self/mountinfo")?).collect())
+    Ok(parse(&text()?).collect())
+}
+
+/// As the kernel writes it. Anybody's mount may have a name that is no UTF-8.
+pub(crate) fn text() -> io::Result<String> {
+    Ok(String::from_utf8_lossy(&fs::read("/proc/self/mountinfo")?).into_owned())
 }
 
 /// The one that a path lies on.

@@ -12,16 +12,12 @@ use std::{
     net::{IpAddr, SocketAddr},
     os::fd::AsFd,
     sync::{OnceLock, PoisonError, RwLock},
-    time::Duration,
 };
 
 use nix::sched::{CloneFlags, setns};
-use tokio::net::{TcpListener, TcpStream, UdpSocket};
+use tokio::net::{TcpListener, TcpSocket, TcpStream, UdpSocket};
 
 use crate::{excursion, forwarding::AddressRange};
-
-/// How long a Pod may take to answer; callers have shorter times of their own.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(60);
 
 struct Side {
     namespace: File,
@@ -92,8 +88,7 @@ pub async fn connect(authority: &str) -> io::Result<TcpStream> {
     if !matches!(address.ip(), IpAddr::V4(ip) if pods.contains(ip)) {
         return TcpStream::connect(address).await;
     }
-    let connecting = tokio::task::spawn_blocking(move || on(|| std::net::TcpStream::connect_timeout(&address, CONNECT_TIMEOUT)));
-    let stream = connecting.await.map_err(io::Error::other)??;
-    stream.set_nonblocking(true)?;
-    TcpStream::from_std(stream)
+    // Only the socket is made there: a Pod that does not answer keeps no thread.
+    let socket = tokio::task::spawn_blocking(|| on(TcpSocket::new_v4)).await.map_err(io::Error::other)??;
+    socket.connect(address).await
 }

@@ -53,6 +53,26 @@ async fn capabilities_seccomp_and_no_new_privileges() {
 }
 
 #[tokio::test]
+async fn a_program_has_the_capabilities_of_its_file_without_new_privileges() {
+    needs_root!();
+    let node = Node::new("file-caps");
+    node.sandbox("p", false).await;
+    let program = node.root.join("cat");
+    fs::copy("/bin/busybox", &program).unwrap();
+    // Revision 2, effective at once; CAP_NET_RAW is permitted (capabilities(7), "File capability extended attribute versioning").
+    let attribute: Vec<u8> = [0x0200_0001_u32, 1 << 13, 0, 0, 0].into_iter().flat_map(u32::to_le_bytes).collect();
+    let path = std::ffi::CString::new(program.to_str().unwrap()).unwrap();
+    // SAFETY: two strings that end with a zero, and a buffer with its length.
+    assert_eq!(unsafe { libc::setxattr(path.as_ptr(), c"security.capability".as_ptr(), attribute.as_ptr().cast(), attribute.len(), 0) }, 0);
+    let mut spec = node.container("p", "c", &["/own/cat", "/proc/self/status"]);
+    spec.user = "app".into();
+    spec.mounts = vec![Mount { source: program, target: "/own/cat".into(), read_only: true, ..Mount::default() }];
+    let (exit, log) = node.run(&spec).await;
+    assert_eq!((fields(&log)["CapEff"], fields(&log)["NoNewPrivs"]), ("0000000000002000", "1"), "{exit:?}");
+    node.finish(&["p"]).await;
+}
+
+#[tokio::test]
 async fn nobody_has_logged_in_inside() {
     const LOGIN: &str = "/proc/thread-self/loginuid";
     needs_root!();

@@ -66,6 +66,8 @@ async fn streams_codes_and_refusals() {
     node.runtime.start_container(&spec).await.unwrap();
     assert_eq!(run(&node, &spec.id, &["sh", "-c", "echo out; echo err >&2; exit 3"]).await, (3, "out\n".into(), "err\n".into()));
     assert_eq!(run(&node, &spec.id, &["sh", "-c", "kill -9 $$"]).await.0, 137);
+    // A real-time signal.
+    assert_eq!(run(&node, &spec.id, &["sh", "-c", "kill -35 $$"]).await.0, 163);
     let Process { stdin, stdout, exit, .. } =
         node.runtime.exec(&spec.id, &ExecSpec { args: words(&["cat"]), stdin: true, ..ExecSpec::default() }).await.unwrap();
     let mut stdin = stdin.unwrap();

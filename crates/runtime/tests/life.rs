@@ -467,3 +467,21 @@ async fn what_a_sandbox_uses_is_counted() {
     assert!((20 << 20..60 << 20).contains(&usage.containers["c"]) && usage.memory_bytes >= usage.containers["c"], "{usage:?}");
     node.finish(&["p"]).await;
 }
+
+#[tokio::test]
+async fn a_process_may_have_any_name() {
+    needs_root!();
+    let node = Node::new("name");
+    node.sandbox("p", false).await;
+    // The kernel cuts it off after 15 bytes, in the middle of a letter.
+    let script = node.root.join("script");
+    std::fs::write(&script, "#!/bin/sh\nwhile :; do sleep 1; done\n").unwrap();
+    std::fs::set_permissions(&script, std::os::unix::fs::PermissionsExt::from_mode(0o755)).unwrap();
+    let mut spec = node.container("p", "c", &["/обработка"]);
+    spec.mounts = vec![piecework_runtime::Mount { source: script, target: "/обработка".into(), ..Default::default() }];
+    node.runtime.start_container(&spec).await.unwrap();
+    node.runtime.signal_container(&spec.id, libc::SIGKILL).await.unwrap();
+    let exit = node.runtime.wait_container(&spec.id).await.unwrap();
+    assert_eq!((exit.exit_code, exit.lost), (137, false), "{exit:?}");
+    node.finish(&["p"]).await;
+}

@@ -298,6 +298,10 @@ async fn services_and_host_ports() {
     node.runtime.forward(&forwarding).await.unwrap();
     let (_, log) = node.shell("c", "healed", &format!("{get} get 10.96.0.7; get 10.96.0.8")).await;
     assert_eq!(log, "a\nb\n");
+    // And so does the next look, where nothing changes.
+    assert!(Command::new("nft").args(["delete", "table", "ip", &table]).status().unwrap().success());
+    node.runtime.restore_forwarding().await.unwrap();
+    assert_eq!(node.shell("c", "restored", &format!("{get} get 10.96.0.7")).await.1, "a\n");
     node.runtime.forward(&Forwarding::default()).await.unwrap();
     let listed = Command::new("nft").args(["list", "table", "ip", &table]).output().unwrap();
     let rules = String::from_utf8(listed.stdout).unwrap();

@@ -11,6 +11,7 @@ mod client;
 mod config;
 mod files;
 pub mod images;
+mod readiness;
 mod relist;
 mod services;
 mod streams;
@@ -60,15 +61,8 @@ impl CriRuntime {
     pub async fn open(socket: &Path, root: &Path) -> Result<Arc<Self>, Error> {
         let client = Client::new(socket);
         let version: wire::VersionResponse = client.runtime("Version", wire::Empty {}).await?;
-        let status: wire::StatusResponse = client.runtime("Status", wire::Empty {}).await?;
-        let conditions = status.status.unwrap_or_default().conditions;
-        if let Some(missing) = conditions.iter().find(|condition| !condition.status) {
-            return Err(Error::Unsupported(format!(
-                "the container runtime at {} is not ready: {}: {}",
-                socket.display(),
-                missing.r#type,
-                missing.message
-            )));
+        if let Some(why) = readiness::obstacle(&client.runtime("Status", wire::StatusRequest { verbose: true }).await?) {
+            return Err(Error::Unsupported(format!("the container runtime at {} {why}", socket.display())));
         }
         std::fs::create_dir_all(root).context(|| format!("make {}", root.display()))?;
         let directories = Directories::new(std::fs::canonicalize(root).context(|| format!("open {}", root.display()))?);
@@ -139,7 +133,8 @@ impl CriRuntime {
         let id = status.labels.get(config::ID).cloned().unwrap_or_default();
         let metadata = status.metadata.clone().unwrap_or_default();
         let state = match status.state {
-            wire::CONTAINER_RUNNING | wire::CONTAINER_CREATED => {
+            // One that is unknown may still run; who waits for it ends it.
+            wire::CONTAINER_RUNNING | wire::CONTAINER_CREATED | wire::CONTAINER_UNKNOWN => {
                 ContainerState::Running { started_at: time(status.started_at).unwrap_or_else(clock::now) }
             }
             _ => {
@@ -351,17 +346,21 @@ impl Runtime for CriRuntime {
         let mut states = self.states.clone();
         states.mark_unchanged();
         let sandbox = self.sandbox_uid(&own);
+        let mut listed = Some(own.state);
         loop {
+            if listed == Some(wire::CONTAINER_UNKNOWN) {
+                self.signal_container(id, libc::SIGKILL).await?;
+            }
             let status = self.status_of(&own.id, &sandbox).await?;
             if let ContainerState::Exited(exit) = status.state {
                 return Ok(exit);
             }
             // Until the list says something else than that it runs.
-            let ended =
-                |states: &Option<Arc<States>>| states.as_ref().is_some_and(|states| states.get(&own.id) != Some(&wire::CONTAINER_RUNNING));
             loop {
                 states.changed().await.map_err(|_| Error::Failed("containers are not listed any more".into()))?;
-                if ended(&states.borrow_and_update()) {
+                let now = states.borrow_and_update().as_ref().map(|states| states.get(&own.id).copied());
+                if let Some(other) = now.filter(|state| *state != Some(wire::CONTAINER_RUNNING)) {
+                    listed = other;
                     break;
                 }
             }
@@ -431,6 +430,11 @@ impl Runtime for CriRuntime {
     async fn forward(&self, forwarding: &Forwarding) -> Result<(), Error> {
         let (network, forwarding) = (Arc::clone(&self.network), forwarding.clone());
         blocking(move || network.forward(&forwarding)).await
+    }
+
+    async fn restore_forwarding(&self) -> Result<(), Error> {
+        let network = Arc::clone(&self.network);
+        blocking(move || network.restore()).await
     }
 
     async fn usage(&self, sandbox: &str) -> Result<Option<SandboxUsage>, Error> {

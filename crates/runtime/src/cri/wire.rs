@@ -19,6 +19,7 @@ pub const SANDBOX_READY: i32 = 0;
 /// States of containers.
 pub const CONTAINER_CREATED: i32 = 0;
 pub const CONTAINER_RUNNING: i32 = 1;
+pub const CONTAINER_UNKNOWN: i32 = 3;
 /// Types of `SecurityProfile`.
 pub const PROFILE_UNCONFINED: i32 = 1;
 pub const PROFILE_LOCALHOST: i32 = 2;
@@ -38,6 +39,15 @@ pub struct VersionResponse {
 pub struct StatusResponse {
     #[prost(message, optional, tag = "1")]
     pub status: Option<RuntimeStatus>,
+    /// JSON texts, each runtime's own.
+    #[prost(btree_map = "string, string", tag = "2")]
+    pub info: Pairs,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub struct StatusRequest {
+    #[prost(bool, tag = "1")]
+    pub verbose: bool,
 }
 
 #[derive(Clone, PartialEq, Message)]

@@ -30,7 +30,7 @@ pub(super) const PROCESSES: &str = "cgroup.procs";
 
 /// This machine's layout.
 pub fn detect() -> Result<Layout, Error> {
-    let mounts = fs::read_to_string("/proc/self/mountinfo").context(|| "read /proc/self/mountinfo".into())?;
+    let mounts = crate::mounts::text().context(|| "read /proc/self/mountinfo".into())?;
     match cgroup::layout(&mounts) {
         layout if rootless::is_inside() => Ok(layout.map_or(Layout::Absent, delegated)),
         Some(layout) => Ok(usable(layout)),

@@ -288,6 +288,11 @@ impl Runtime for LinuxRuntime {
         blocking(move || shared.network.forward(&forwarding)).await
     }
 
+    async fn restore_forwarding(&self) -> Result<(), Error> {
+        let shared = self.shared.clone();
+        blocking(move || shared.network.restore()).await
+    }
+
     async fn list(&self) -> Result<Vec<SandboxStatus>, Error> {
         self.shared.list().await
     }

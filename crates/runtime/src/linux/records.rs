@@ -136,13 +136,13 @@ impl SandboxRecord {
     }
 }
 
-/// Reads a record; `Ok(None)` if the file does not exist. One that breaks off, or is empty, was never durable: that is what a crash of the
-/// machine makes of a file whose name reached the disk before its content, and nothing was done that relied on it.
+/// Reads a record; `Ok(None)` if the file does not exist. One that breaks off, is empty or has zeros, was never durable: that is what a
+/// crash of the machine makes of a file whose name reached the disk before its content, and nothing was done that relied on it.
 pub fn read<T: DeserializeOwned>(path: &Path) -> io::Result<Option<T>> {
     match fs::read(path) {
         Ok(bytes) => match serde_json::from_slice(&bytes) {
             Ok(record) => Ok(Some(record)),
-            Err(error) if error.is_eof() => Ok(None),
+            Err(error) if error.is_eof() || bytes.contains(&0) => Ok(None),
             Err(error) => Err(io::Error::new(io::ErrorKind::InvalidData, format!("{}: {error}", path.display()))),
         },
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
@@ -218,7 +218,9 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join(RUNNING);
         assert_eq!(read::<Running>(&path).unwrap(), None);
-        for (content, broken) in [("", false), ("{", false), ("{\"init\": {\"pid\": 1", false), ("{]", true), ("[]", true), ("{}", true)] {
+        for (content, broken) in
+            [("", false), ("\0\0", false), ("{", false), ("{\"init\": {\"pid\": 1", false), ("{]", true), ("[]", true), ("{}", true)]
+        {
             fs::write(&path, content).unwrap();
             assert_eq!(read::<Running>(&path).is_err(), broken, "{content}");
         }

@@ -54,8 +54,9 @@ pub fn recover(
             if !kept.contains(&name) && name != EARLIER_SHARED {
                 let path = directories.cgroup_sandbox(&name);
                 tracing::info!(cgroup = path, "removing a cgroup that an earlier crash left");
-                cgroup_tree::kill(layout, &path)?;
-                cgroup_tree::remove(layout, &path)?;
+                if let Err(error) = cgroup_tree::kill(layout, &path).and_then(|()| cgroup_tree::remove(layout, &path)) {
+                    tracing::warn!(cgroup = path, %error, "a cgroup is left until the next start");
+                }
             }
         }
     }
@@ -65,8 +66,8 @@ pub fn recover(
         // The creation did not get as far as its record, or the removal not to its end.
         tracing::info!(sandbox = id, "removing an unfinished sandbox");
         let directory = directories.sandboxes().join(&id);
-        containers::end_all(machine, &directory, true)?;
-        if let Err(error) = sandbox::tear_down(machine, &id, &directory, None) {
+        if let Err(error) = containers::end_all(machine, &directory, true).and_then(|_| sandbox::tear_down(machine, &id, &directory, None))
+        {
             tracing::warn!(sandbox = id, %error, "an unfinished sandbox is left until the next start");
         }
     }

@@ -3,7 +3,7 @@
 //! In: nothing. Out: no process of a Pod is left. A service manager would wait for each: systemd for 90 s, once the network is gone.
 //! Never: takes a record away, which says after the start what may have run; waits for a container that the signal does not reach.
 
-use std::{fs, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use super::{Shared, cgroup_tree};
 use crate::{ContainerState, Error};
@@ -20,7 +20,7 @@ impl Shared {
             }
             let place = self.place(&id)?;
             let Some(process) = place.first_process()? else { continue };
-            if handles(&fs::read_to_string(format!("/proc/{}/status", process.pid)).unwrap_or_default(), libc::SIGTERM) {
+            if handles(&super::process::described(process.pid, "status").unwrap_or_default(), libc::SIGTERM) {
                 place.signal(libc::SIGTERM)?;
                 ending.push(id);
             }

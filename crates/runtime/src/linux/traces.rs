@@ -12,7 +12,7 @@ const CGROUPS: &str = "/sys/fs/cgroup";
 pub fn of(directories: &Directories) -> Vec<String> {
     let root = directories.root().display().to_string();
     let mut found = Vec::new();
-    let mounts = fs::read_to_string("/proc/self/mountinfo").unwrap_or_default();
+    let mounts = crate::mounts::text().unwrap_or_default();
     found.extend(mounts.lines().filter(|line| line.contains(&root)).map(|line| format!("mount {line}")));
     // Version 1 has a hierarchy for each controller, version 2 only the top.
     let hierarchies = entries(CGROUPS).map(|entry| entry.path()).chain([PathBuf::from(CGROUPS)]);

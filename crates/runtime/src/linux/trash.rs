@@ -113,7 +113,9 @@ pub fn recover(machine: Machine<'_>, kept: impl Fn(&str) -> bool) -> Result<(), 
         let id = name.rsplit_once('.').map_or(name.as_str(), |(id, _)| id).to_owned();
         let in_use = kept(&id);
         // Its address was not counted as used by this process, so there is none to free.
-        clear_one(machine, &Remains { id, directory: trash.join(&name), address: None }, in_use)?;
+        if let Err(error) = clear_one(machine, &Remains { id, directory: trash.join(&name), address: None }, in_use) {
+            tracing::warn!(name, %error, "the remains of a removed sandbox are left until the next start");
+        }
     }
     Ok(())
 }

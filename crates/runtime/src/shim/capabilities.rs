@@ -144,8 +144,9 @@ struct Data {
 /// `_LINUX_CAPABILITY_VERSION_3`: two words for each set.
 const VERSION_3: u32 = 0x2008_0522;
 
-/// Sets permitted and effective capabilities, as far as this process has them; none is inheritable or ambient.
-pub fn set(mask: u64) -> Result<(), String> {
+/// Sets permitted and effective capabilities, as far as this process has them; none is inheritable or ambient. `dormant` ones
+/// are only permitted.
+pub fn set(mask: u64, dormant: u64) -> Result<(), String> {
     let failed = || format!("set capabilities: {}", std::io::Error::last_os_error());
     let header = Header { version: VERSION_3, pid: 0 };
     let mut data = [Data::default(); 2];
@@ -154,8 +155,8 @@ pub fn set(mask: u64) -> Result<(), String> {
         return Err(failed());
     }
     for (word, own) in data.iter_mut().enumerate() {
-        let bits = (mask >> (32 * word)) as u32 & own.permitted;
-        *own = Data { effective: bits, permitted: bits, inheritable: 0 };
+        let bits = |mask: u64| (mask >> (32 * word)) as u32 & own.permitted;
+        *own = Data { effective: bits(mask), permitted: bits(mask | dormant), inheritable: 0 };
     }
     // SAFETY: as above; clearing ambient capabilities is a plain system call.
     if unsafe { libc::syscall(libc::SYS_capset, &raw const header, data.as_ptr()) } != 0

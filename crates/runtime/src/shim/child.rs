@@ -9,8 +9,6 @@ use std::{
     panic::AssertUnwindSafe,
 };
 
-use nix::{sys::wait::waitpid, unistd::Pid};
-
 use super::command::{self, Report};
 use crate::{Error, error::Context as _, linux::process};
 
@@ -61,8 +59,23 @@ impl Child {
     /// Ends one that could not be started properly.
     pub fn kill(&self) {
         let _ = process::send_signal(self.handle.as_fd(), libc::SIGKILL);
-        let _ = waitpid(Pid::from_raw(self.pid), None);
+        let _ = reap(self.pid);
     }
+}
+
+/// Waits for the end of a child. Out: its exit code as a shell tells it, and the signal that ended it. (nix's `waitpid` takes the status
+/// and then fails when that is a real-time signal.)
+pub fn reap(pid: i32) -> io::Result<(i32, Option<i32>)> {
+    let mut status = 0;
+    // SAFETY: the kernel writes one integer.
+    while unsafe { libc::waitpid(pid, &raw mut status, 0) } < 0 {
+        let error = io::Error::last_os_error();
+        if error.kind() != io::ErrorKind::Interrupted {
+            return Err(error);
+        }
+    }
+    let signal = libc::WIFSIGNALED(status).then(|| libc::WTERMSIG(status));
+    Ok((signal.map_or(libc::WEXITSTATUS(status), |signal| 128 + signal), signal))
 }
 
 /// The whole life of a child, unless it executes a program.

@@ -15,15 +15,12 @@ use std::{
 use nix::{
     poll::{PollFd, PollFlags, PollTimeout, poll},
     sched::{CloneFlags, setns},
-    sys::{
-        prctl,
-        wait::{WaitStatus, waitpid},
-    },
+    sys::prctl,
     unistd::{Pid, setsid},
 };
 
 use super::{
-    child::{Child, Memory},
+    child::{Child, Memory, reap},
     control::{self, Reply},
     init,
     program::Program,
@@ -50,7 +47,7 @@ pub fn run(directory: &Path, control: UnixStream) -> u8 {
             if ends_with_caller {
                 end_with_caller(child, &handle, &control);
             }
-            Reply::Exited(wait(child))
+            Reply::Exited(reap(child.as_raw()).map_or(crate::status::LOST_EXIT_CODE, |(code, _)| code))
         }
         Err(Error::NotFound(_)) => Reply::NoContainer,
         Err(error) => Reply::Refused(error.to_string()),
@@ -171,17 +168,6 @@ fn end_with_caller(child: Pid, handle: &OwnedFd, control: &UnixStream) {
             let _ = nix::sys::signal::killpg(child, nix::sys::signal::Signal::SIGKILL);
             let _ = nix::sys::signal::kill(child, nix::sys::signal::Signal::SIGKILL);
             return;
-        }
-    }
-}
-
-fn wait(child: Pid) -> i32 {
-    loop {
-        match waitpid(child, None) {
-            Ok(WaitStatus::Exited(_, code)) => return code,
-            Ok(WaitStatus::Signaled(_, signal, _)) => return 128 + signal as i32,
-            Ok(_) | Err(nix::Error::EINTR) => {}
-            Err(_) => return crate::status::LOST_EXIT_CODE,
         }
     }
 }

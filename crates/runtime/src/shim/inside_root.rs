@@ -14,14 +14,19 @@ use std::{
 
 use nix::{
     errno::Errno,
-    fcntl::{OFlag, OpenHow, ResolveFlag, openat2},
-    sys::stat::{Mode, SFlag, fchmod, fstat, major, minor, mkdirat},
+    fcntl::{OFlag, OpenHow, ResolveFlag, openat2, readlinkat},
+    sys::{
+        stat::{Mode, SFlag, fchmod, fstat, major, minor, mkdirat},
+        statfs::{PROC_SUPER_MAGIC, SYSFS_MAGIC, fstatfs},
+    },
 };
 
 use super::kernel;
 
 /// Tries at a path that is followed while something is mounted or renamed: the kernel says EAGAIN then.
 const TRIES: usize = 16;
+/// Links that are followed before a path counts as a loop, as in the kernel.
+pub const MAX_LINKS: usize = 40;
 
 fn open(root: &File, path: &Path, flags: OFlag) -> Result<OwnedFd, Errno> {
     resolve(root, path, flags, ResolveFlag::RESOLVE_IN_ROOT)
@@ -78,7 +83,8 @@ pub fn read_text(root: &Path, path: &str, limit: u64) -> io::Result<Option<Strin
         Err(Errno::ENOENT | Errno::ENOTDIR) => return Ok(None),
         Err(error) => return Err(error.into()),
     };
-    if !place.metadata()?.is_file() {
+    // The kernel's files are none of the image: to read `/proc/kmsg` takes the machine's messages away.
+    if !place.metadata()?.is_file() || matches!(fstatfs(&place)?.filesystem_type(), PROC_SUPER_MAGIC | SYSFS_MAGIC) {
         return Ok(None);
     }
     // Non-blocking: a named pipe that has taken its place must not hold up the start.
@@ -97,10 +103,14 @@ pub fn make_file(root: &Path, path: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Makes a directory with its parents, as `mkdir -p` would inside.
+/// Makes a directory with its parents, as `mkdir -p` would inside, and also where a link on the way leads nowhere yet.
 pub fn make_directories(root: &Path, path: &Path) -> io::Result<()> {
-    let root = File::open(root)?;
-    let mut parent = open(&root, Path::new("/"), OFlag::O_PATH | OFlag::O_DIRECTORY)?;
+    make_below(&File::open(root)?, path, &mut 0)
+}
+
+/// `links`: how many were followed.
+fn make_below(root: &File, path: &Path, links: &mut usize) -> io::Result<()> {
+    let mut parent = open(root, Path::new("/"), OFlag::O_PATH | OFlag::O_DIRECTORY)?;
     let mut so_far = PathBuf::from("/");
     for part in path.components() {
         let name = match part {
@@ -109,7 +119,7 @@ pub fn make_directories(root: &Path, path: &Path) -> io::Result<()> {
             _ => continue,
         };
         so_far.push(name);
-        parent = match open(&root, &so_far, OFlag::O_PATH | OFlag::O_DIRECTORY) {
+        parent = match open(root, &so_far, OFlag::O_PATH | OFlag::O_DIRECTORY) {
             Ok(fd) => fd,
             Err(Errno::ENOENT) => {
                 let mode = Mode::from_bits_truncate(0o755);
@@ -118,7 +128,14 @@ pub fn make_directories(root: &Path, path: &Path) -> io::Result<()> {
                     Err(Errno::EEXIST) => false,
                     Err(error) => return Err(error.into()),
                 };
-                let directory = open(&root, &so_far, OFlag::O_RDONLY | OFlag::O_DIRECTORY)?;
+                if !made && let Ok(target) = readlinkat(Some(parent.as_raw_fd()), name) {
+                    *links += 1;
+                    if *links > MAX_LINKS {
+                        return Err(Errno::ELOOP.into());
+                    }
+                    make_below(root, &so_far.with_file_name(target), links)?;
+                }
+                let directory = open(root, &so_far, OFlag::O_RDONLY | OFlag::O_DIRECTORY)?;
                 if made {
                     // Whatever the umask is.
                     fchmod(directory.as_raw_fd(), mode)?;
@@ -159,7 +176,7 @@ mod tests {
 
         make_directories(root.path(), Path::new("/absolute/a/b")).unwrap();
         assert!(root.path().join("real/a/b").is_dir());
-        assert!(make_directories(root.path(), Path::new("/etc/x")).is_err());
+        make_directories(root.path(), Path::new("/etc/x")).unwrap();
         assert!(!outside.path().join("x").exists());
         assert!(make_directories(root.path(), Path::new("/real/passwd/x")).is_err());
         make_directories(root.path(), Path::new("/real/../../beside/c")).unwrap();
@@ -168,7 +185,7 @@ mod tests {
         make_file(root.path(), Path::new("/absolute/../made")).unwrap();
         make_file(root.path(), Path::new("/real/passwd")).unwrap();
         assert_eq!((read("/made").as_deref(), read("/real/passwd").as_deref()), (Some(""), Some("inside")));
-        assert!(make_file(root.path(), Path::new("/etc/made")).is_err());
+        make_file(root.path(), Path::new("/etc/made")).unwrap();
         assert_eq!(fs::read_dir(outside.path()).unwrap().count(), 1);
     }
 
@@ -203,5 +220,19 @@ mod tests {
         assert!(open_device("/dev/null", (1, 3), OFlag::O_RDONLY).is_ok());
         assert!(open_device("/dev/null", (5, 2), OFlag::O_RDONLY).is_err());
         assert!(open_device("/etc/passwd", (1, 3), OFlag::O_RDONLY).is_err());
+    }
+
+    #[test]
+    fn links_that_lead_nowhere_yet_get_their_directories_inside() {
+        let root = tempfile::tempdir().unwrap();
+        std::fs::create_dir(root.path().join("var")).unwrap();
+        for (link, target) in [("var/run", "/only-inside"), ("var/log", "volatile/log"), ("var/round", "gone/../round")] {
+            std::os::unix::fs::symlink(target, root.path().join(link)).unwrap();
+        }
+        for (path, real) in [("/var/run/secrets", "only-inside/secrets"), ("/var/log/app", "var/volatile/log/app")] {
+            make_directories(root.path(), Path::new(path)).unwrap();
+            assert!(root.path().join(real).is_dir(), "{path}");
+        }
+        assert!(make_directories(root.path(), Path::new("/var/round/a")).is_err());
     }
 }

@@ -126,7 +126,8 @@ impl Program {
         // Without no_new_privs a filter takes CAP_SYS_ADMIN; the exec takes it away again: what a program gets is the bounding set for
         // root, nothing for other users.
         let for_filter = if self.no_new_privileges || self.filters.is_empty() { 0 } else { capabilities::SYS_ADMIN };
-        capabilities::set(of_user | for_filter)
+        // With no_new_privs a file gives only those of its capabilities that are permitted before; the exec takes the others away.
+        capabilities::set(of_user | for_filter, self.granted.mask)
     }
 }
 

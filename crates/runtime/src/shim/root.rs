@@ -97,6 +97,8 @@ impl Root {
             attach_at(tree, target, directory, optional)?;
         }
         if security.read_only_root {
+            // While that can be done. Whoever enters it tells if it is not there.
+            let _ = inside_root::make_directories(Path::new("/"), Path::new(&intent.spec.working_dir));
             kernel::set_attributes(Mounted::Path(Path::new("/")), libc::MOUNT_ATTR_RDONLY, 0, false)
                 .context(|| "make the root read-only".into())?;
         }
@@ -221,13 +223,10 @@ fn bind(source: &str, target: &str) -> nix::Result<()> {
     mount(Some(source), target, None::<&str>, MsFlags::MS_BIND | MsFlags::MS_REC, None::<&str>)
 }
 
-/// Links that are followed before a path counts as a loop, as in the kernel.
-const MAX_LINKS: usize = 40;
-
 /// Where a path leads whose last part may be a link to something that does not exist.
 fn follow(path: &Path) -> io::Result<PathBuf> {
     let mut path = path.to_owned();
-    for _ in 0..MAX_LINKS {
+    for _ in 0..inside_root::MAX_LINKS {
         match fs::read_link(&path) {
             Ok(target) => path = path.parent().unwrap_or(Path::new("/")).join(target),
             // No link, or nothing at all.

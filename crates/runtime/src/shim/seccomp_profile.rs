@@ -117,18 +117,21 @@ fn compile(text: &[u8], capabilities: &BTreeSet<&'static str>, kernel: (u32, u32
     }
     let allow = json!("allow");
     let mut programs = Vec::new();
-    // The first program lets through everything that has a rule of its own. Each of the others answers for one action. The kernel takes the
-    // strictest answer, and of two errors the one of the program that was installed last.
-    if default != allow {
-        programs.push(program(&default, &allow, others)?);
-    }
+    // Each program answers for one action, and the last for whatever has no rule of its own: it may forbid installing any more. The kernel
+    // takes the strictest answer.
     for (action, rules) in groups.into_values().filter(|(action, _)| *action != allow) {
         programs.push(program(&allow, &action, rules)?);
+    }
+    if default != allow {
+        programs.push(program(&default, &allow, others)?);
     }
     Ok(programs)
 }
 
-fn program(otherwise: &Value, matched: &Value, rules: Vec<Value>) -> Result<BpfProgram, String> {
+fn program(otherwise: &Value, matched: &Value, mut rules: Vec<Value>) -> Result<BpfProgram, String> {
+    // Of rules for one call the library keeps only those with arguments, although one without says more.
+    let always: BTreeSet<String> = rules.iter().filter(|rule| rule["args"].is_null()).map(|rule| rule["syscall"].to_string()).collect();
+    rules.retain(|rule| rule["args"].is_null() || !always.contains(&rule["syscall"].to_string()));
     let filter = json!({"all": {"mismatch_action": otherwise, "match_action": matched, "filter": rules}}).to_string();
     let mut programs = seccompiler::compile_from_json(filter.as_bytes(), ARCHITECTURE.0).map_err(|error| error.to_string())?;
     programs.remove("all").ok_or_else(|| "nothing was compiled".to_owned())
@@ -200,6 +203,13 @@ mod tests {
 
     fn compiled(profile: Value, capabilities: &[&'static str]) -> Result<usize, String> {
         compile(profile.to_string().as_bytes(), &capabilities.iter().copied().collect(), (6, 1)).map(|programs| programs.len())
+    }
+
+    #[test]
+    fn a_rule_without_arguments_covers_those_with_some() {
+        let (always, some) = (json!({"syscall": "socket"}), json!([{"index": 0, "type": "qword", "op": "eq", "val": 38}]));
+        let refusing = |rules: Vec<Value>| program(&json!("allow"), &json!("trap"), rules).unwrap();
+        assert_eq!(refusing(vec![json!({"syscall": "socket", "args": some}), always.clone()]), refusing(vec![always]));
     }
 
     #[test]

@@ -7,20 +7,19 @@
 use std::{
     fs::File,
     io::{self, Read},
-    os::fd::AsFd,
+    os::fd::{AsFd, AsRawFd},
 };
 
 use jiff::{SignedDuration, Timestamp};
 use nix::{
     errno::Errno,
+    fcntl::{FcntlArg, fcntl},
     poll::{PollFd, PollFlags, PollTimeout, poll},
-    sys::wait::{WaitStatus, waitpid},
-    unistd::Pid,
 };
 
 use super::{
     attachment::{self, Attachment, Source},
-    child::Child,
+    child::{Child, reap},
     log::{LogFile, Stream},
     standard_streams::Connected,
 };
@@ -28,6 +27,8 @@ use crate::{Error, attach_frames::Kind, clock, error::Context as _};
 
 /// Bytes read from a pipe at once (the kernel's default pipe size).
 const READ_BYTES: usize = 64 * 1024;
+/// Bytes read from a terminal after the end of its container; more than the kernel holds for one.
+const TERMINAL_REST_BYTES: usize = 1 << 20;
 
 /// A container with its output.
 pub struct Supervised {
@@ -68,7 +69,7 @@ impl Supervised {
                 Ok(count) => {
                     output.records.push(&mut self.log, clock::now(), &buffer[..count]);
                     self.attachment.output(output.kind, &buffer[..count]);
-                    return Copied::Some;
+                    return Copied::Some(count);
                 }
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Copied::Nothing,
@@ -117,22 +118,24 @@ pub fn until_exit(
             break;
         }
     }
-    let status = wait_status(container.child.pid)?;
+    let (exit_code, signal) = reap(container.child.pid).context(|| "reap the container".into())?;
     let finished_at = clock::now();
     ended();
     for index in 0..container.outputs.len() {
-        while container.copy(index, &mut buffer) == Copied::Some {
+        // No more than was there at the end: another container of the Pod may have the pipe, and write for ever.
+        let held =
+            fcntl(container.outputs[index].from.as_raw_fd(), FcntlArg::F_GETPIPE_SZ).ok().and_then(|bytes| usize::try_from(bytes).ok());
+        let mut left = held.unwrap_or(TERMINAL_REST_BYTES);
+        while left > 0
+            && let Copied::Some(count) = container.copy(index, &mut buffer)
+        {
+            left = left.saturating_sub(count);
             container.flush();
         }
         container.outputs[index].records.finish(&mut container.log, clock::now());
     }
     container.flush();
     container.attachment.end();
-    let (exit_code, signal) = match status {
-        WaitStatus::Exited(_, code) => (code, None),
-        WaitStatus::Signaled(_, signal, _) => (128 + signal as i32, Some(signal as i32)),
-        other => return Err(Error::Failed(format!("unexpected wait status {other:?}"))),
-    };
     Ok((Ending { exit_code, signal, finished_at }, container.attachment))
 }
 
@@ -173,18 +176,10 @@ fn wait(container: &Supervised, at_most: Option<PollTimeout>) -> Result<Ready, E
 
 #[derive(PartialEq)]
 enum Copied {
-    Some,
+    /// So many bytes.
+    Some(usize),
     Nothing,
     End,
-}
-
-fn wait_status(pid: i32) -> Result<WaitStatus, Error> {
-    loop {
-        match waitpid(Pid::from_raw(pid), None) {
-            Err(Errno::EINTR) => continue,
-            result => return result.context(|| "reap the container".into()),
-        }
-    }
 }
 
 #[cfg(test)]

@@ -226,6 +226,22 @@ impl Network {
         Ok(())
     }
 
+    /// Brings back what `forward` has made, if somebody has taken it away.
+    pub fn restore(&self) -> Result<(), Error> {
+        let applied = self.applied.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+        let (subnet, bridge) = {
+            let state = self.state();
+            (state.subnet, state.bridge)
+        };
+        let Some(subnet) = subnet.filter(|_| bridge.is_some() && bridge == applied.bridge) else { return Ok(()) };
+        let (table, name) = (self.directories.nft_table(), self.directories.bridge());
+        if !nft::has_chain(&table, rules::LAST_CHAIN)? {
+            tracing::warn!("the rules of the Pod network are gone, as after the restart of a firewall; they are made anew");
+            nft::run(&rules::install(rules::Place { table: &table, bridge: &name, subnet }, &applied.forwarding))?;
+        }
+        Ok(())
+    }
+
     fn ready(&self, state: &mut State) -> Result<Subnet, Error> {
         let subnet = match state.subnet {
             Some(subnet) => subnet,

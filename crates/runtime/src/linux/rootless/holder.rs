@@ -6,7 +6,10 @@
 use std::{
     fs::File,
     io::{self, Read, Write},
-    os::fd::{AsRawFd, OwnedFd},
+    os::{
+        fd::{AsRawFd, OwnedFd},
+        unix::process::CommandExt,
+    },
     process::{Child, Command, Stdio},
 };
 
@@ -101,6 +104,8 @@ fn start_way_out(holder: &ProcessIdentity, life: &OwnedFd) -> io::Result<Child> 
         .arg(format!("--ready-fd={}", ready_end.as_raw_fd()))
         .arg(format!("/proc/{}/ns/net", holder.pid))
         .arg("tap0")
+        // Ctrl-C and a closed terminal are for the server: Pods outlive it.
+        .process_group(0)
         .stdin(Stdio::null())
         .stdout(Stdio::null())
         .stderr(Stdio::null())
