@@ -13,7 +13,7 @@ use piecework_api::time::whole_seconds;
 use piecework_runtime::Exit;
 
 use super::attempt::{Attempt, AttemptState};
-use super::observed::{Container, FAILED_MOUNT, Image, ImageFailure};
+use super::observed::{Container, FAILED_MOUNT, Image, ImageFailure, SANDBOX_CHANGED};
 use super::outcome::{self, Next};
 use super::spec::Policy;
 use crate::elapsed;
@@ -89,7 +89,7 @@ pub fn container_status(spec: &ContainerSpec, known: Option<&Container>, around:
             let ended = terminated(&attempt.id, exit);
             // What ended with its Pod waits for nothing.
             let waits = around.stopping_since.is_none_or(|since| exit.finished_at <= since);
-            match restart_wait(spec, container, around).filter(|_| waits) {
+            match restart_wait(spec, container, exit.exit_code, around).filter(|_| waits) {
                 Some(wait) => {
                     status.state = Some(if around.restart == Restart::Missed { lost() } else { wait });
                     status.last_state = Some(ended);
@@ -103,7 +103,7 @@ pub fn container_status(spec: &ContainerSpec, known: Option<&Container>, around:
 }
 
 /// The waiting state of a container that has ended and runs again later; None: it shows how it ended.
-fn restart_wait(spec: &ContainerSpec, container: &Container, around: Surroundings<'_>) -> Option<ContainerState> {
+fn restart_wait(spec: &ContainerSpec, container: &Container, code: i32, around: Surroundings<'_>) -> Option<ContainerState> {
     if around.restart == Restart::Dropped {
         return None;
     }
@@ -111,10 +111,12 @@ fn restart_wait(spec: &ContainerSpec, container: &Container, around: Surrounding
     if let Some(problem) = problem(spec, container, around.now) {
         return Some(problem);
     }
-    (delay_seconds > 0).then(|| {
-        let delay = elapsed::spell(delay_seconds.saturating_mul(1000));
-        waiting("CrashLoopBackOff", Some(format!("back-off {delay} restarting failed container={} pod={}", spec.name, around.pod)))
-    })
+    if delay_seconds == 0 {
+        // After a probe has ended it, its code may say that it is over for good. The API server would then take no other state any more.
+        return (!around.policy.restarts(code)).then(|| waiting_default(around.initializing));
+    }
+    let delay = elapsed::spell(delay_seconds.saturating_mul(1000));
+    Some(waiting("CrashLoopBackOff", Some(format!("back-off {delay} restarting failed container={} pod={}", spec.name, around.pod))))
 }
 
 fn waiting_first(spec: &ContainerSpec, known: Option<&Container>, around: Surroundings<'_>) -> ContainerState {
@@ -142,7 +144,7 @@ fn problem(spec: &ContainerSpec, container: &Container, now: Timestamp) -> Optio
             Some(waiting("ImagePullBackOff", Some(format!("Back-off pulling image {image:?}"))))
         }
         _ => {
-            let refusal = container.refusal.as_ref().filter(|refusal| refusal.reason != FAILED_MOUNT);
+            let refusal = container.refusal.as_ref().filter(|refusal| ![FAILED_MOUNT, SANDBOX_CHANGED].contains(&refusal.reason));
             refusal.map(|refusal| waiting(refusal.reason, Some(refusal.message.clone())))
         }
     }

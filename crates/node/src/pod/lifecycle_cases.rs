@@ -176,6 +176,33 @@ fn a_failed_liveness_probe_ends_the_container_and_its_policy_decides_the_rest() 
         known.apply(exited("a", 0, code, 0, 6));
         known.apply(Observation::ImageReady { container: "a".into() });
         assert_eq!(words(&pod, &known, 7).first().map_or("", String::as_str), wanted, "{policy} {code}");
+        // The API server would never let it run again after it was told as completed.
+        let state = status(&pod, &known, at(7)).container_statuses.unwrap().remove(0).state.unwrap();
+        assert_eq!(state.terminated.is_none(), (policy, code) == ("OnFailure", 0), "{policy} {code}");
+    }
+}
+
+#[test]
+fn no_probe_ends_a_container_in_its_first_period() {
+    let probe = json!({"tcpSocket": {"port": 1}, "periodSeconds": 5});
+    let container: Container = serde_json::from_value(json!({"name": "a", "startupProbe": probe, "readinessProbe": probe})).unwrap();
+    let known = known(&["a"], vec![running("a", 0, 10)]);
+    for (kind, now, counts) in [(ProbeKind::Startup, 14, false), (ProbeKind::Startup, 15, true), (ProbeKind::Readiness, 10, true)] {
+        assert_eq!(super::probe::may_fail(&container, &known.containers["a"].attempts[&0], kind, at(now)), counts, "{kind:?} {now}");
+    }
+}
+
+#[test]
+fn a_pod_past_its_deadline_says_so_however_it_ends() {
+    let init = json!({"activeDeadlineSeconds": 5, "initContainers": [{"name": "i", "image": "none"}, {"name": "j", "image": "none"}]});
+    let statuses = status(&pod("Never", &["a"], init), &known(&[], vec![]), at(9)).init_container_statuses.unwrap();
+    let codes: Vec<Option<i32>> = statuses.into_iter().map(|status| Some(status.state?.terminated?.exit_code)).collect();
+    assert_eq!(codes, [Some(137), None]);
+
+    let mut deleted = pod("Never", &["a"], json!({"activeDeadlineSeconds": 5}));
+    deleted.metadata.deletion_timestamp = Some(k8s_openapi::apimachinery::pkg::apis::meta::v1::Time(at(30)));
+    for (ended, reason) in [(4, None), (15, Some("DeadlineExceeded"))] {
+        assert_eq!(status(&deleted, &known(&["a"], vec![exited("a", 0, 0, 0, ended)]), at(16)).reason.as_deref(), reason);
     }
 }
 

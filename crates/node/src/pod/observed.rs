@@ -116,6 +116,8 @@ pub enum ImageFailure {
 
 /// The reason of a container whose volume could not be made. Its status does not show it: the Pod waits for the volume.
 pub const FAILED_MOUNT: &str = "FailedMount";
+/// Reason of a start that was refused because the sandbox has died: it is made anew. Not shown in the status either.
+pub const SANDBOX_CHANGED: &str = "SandboxChanged";
 
 /// A container that could not be made: `CreateContainerConfigError`, `CreateContainerError` or `FailedMount`.
 #[derive(Debug, Clone, PartialEq)]
@@ -304,6 +306,9 @@ impl Observed {
                 container.refuse(FAILED_MOUNT, message, at);
             }
             Observation::StartRefused { container, attempt, reason, message, at } => {
+                if let (SANDBOX_CHANGED, Sandbox::Ready { current, .. }) = (reason, &mut self.sandbox) {
+                    *current = false;
+                }
                 let container = self.container(container);
                 if container.attempts.get(&attempt).is_some_and(|known| known.state == AttemptState::Starting) {
                     container.attempts.remove(&attempt);

@@ -7,7 +7,7 @@ use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::{Pod, PodSpec};
 use piecework_runtime::Exit;
 
-use super::attempt::AttemptState;
+use super::attempt::{AttemptState, Hook};
 use super::initialization;
 use super::observed::{Container, FAILED_MOUNT, Observed, Refusal, Refused};
 use super::spec::{self, Policy, Role};
@@ -85,7 +85,10 @@ pub fn ending(pod: &Pod, observed: &Observed, now: Timestamp) -> Option<Ending> 
         return Some(Ending { succeeded: false, reason: Some(reason), message: Some(format!("Pod was rejected: {message}")) });
     }
     let natural = natural_ending(pod_spec, observed);
-    match stop {
+    let overran =
+        spec::deadline(pod, observed.accepted_at).zip(last_exit(pod_spec, observed)).is_some_and(|(deadline, last)| last > deadline);
+    // A deletion does not undo that.
+    match stop.map(|stop| if stop == Stop::Deleted && overran { Stop::Deadline } else { stop }) {
         Some(Stop::Deadline) => {
             // A Pod whose containers had all ended before the deadline ended by itself, however late this is noticed.
             let deadline = spec::deadline(pod, observed.accepted_at).unwrap_or(now);
@@ -153,7 +156,12 @@ pub fn next(policy: Policy<'_>, container: Option<&Container>) -> Next {
         AttemptState::Starting | AttemptState::Running { .. } => Next::Live,
         AttemptState::Exited(exit) => {
             let killed = attempt.termination.as_ref().is_some_and(|termination| termination.own_grace_seconds.is_some());
-            let again = if killed { policy.restarts_killed(exit.exit_code) } else { policy.restarts(exit.exit_code) };
+            // A hook fails also when its container has just ended well. As for the kubelet, the code decides then.
+            let again = if killed && attempt.post_start != Hook::Failed {
+                policy.restarts_killed(exit.exit_code)
+            } else {
+                policy.restarts(exit.exit_code)
+            };
             if !again {
                 return Next::Ended(exit.clone());
             }

@@ -150,8 +150,18 @@ pub fn next(container: &Container, attempt: &Attempt, kind: ProbeKind, stopping:
         return None;
     }
     let first = later(started_at, probe.initial_delay_seconds.unwrap_or(0).max(0));
-    let period = probe.period_seconds.filter(|seconds| *seconds > 0).unwrap_or(DEFAULT_PERIOD_SECONDS);
-    Some(record.and_then(|record| record.began_at).map_or(first, |began| later(began, period)))
+    Some(record.and_then(|record| record.began_at).map_or(first, |began| later(began, period(probe))))
+}
+
+/// Whether a failure of a probe that begins now counts. In its first period none ends a container: it has `failureThreshold` periods to
+/// come up, as the documentation of probes says, although it is asked at once.
+pub fn may_fail(container: &Container, attempt: &Attempt, kind: ProbeKind, now: Timestamp) -> bool {
+    let (Some(probe), Some(started_at)) = (of(container, kind), attempt.running_since()) else { return true };
+    kind == ProbeKind::Readiness || later(started_at, period(probe)) <= now
+}
+
+fn period(probe: &Probe) -> i32 {
+    probe.period_seconds.filter(|seconds| *seconds > 0).unwrap_or(DEFAULT_PERIOD_SECONDS)
 }
 
 fn seconds(count: i32) -> SignedDuration {

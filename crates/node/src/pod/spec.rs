@@ -88,7 +88,7 @@ impl<'a> Policy<'a> {
         self.policy != RestartPolicy::Never || self.rules.iter().any(|rule| rule.action == "Restart")
     }
 
-    /// Is it run again after the agent ended it because a probe or its post-start hook failed? Then the code says nothing.
+    /// Is it run again after the agent ended it because a probe failed? Then the code says nothing.
     pub fn restarts_killed(self, exit_code: i32) -> bool {
         self.policy != RestartPolicy::Never || self.restarts(exit_code)
     }

@@ -53,7 +53,9 @@ pub fn status(pod: &Pod, observed: &Observed, now: Timestamp) -> PodStatus {
         let init = spec::init_containers(pod_spec);
         let live = observed.live().next().is_some();
         // A Pod that was stopped before its containers could run has no other account of them; one whose init container failed does.
-        let accounted = over && !live && stop.is_some() && passed == init.len();
+        let stopped = over && !live && stop.is_some();
+        // As upstream, the first init container has one in any case.
+        let accounted = |container: &Container| stopped && (passed == init.len() || init[0].name == container.name);
         let restart = match stop {
             None => Restart::Awaited,
             Some(Stop::Deadline | Stop::Evicted) if over => Restart::Missed,
@@ -67,7 +69,7 @@ pub fn status(pod: &Pod, observed: &Observed, now: Timestamp) -> PodStatus {
                 initializing: !init.is_empty(),
                 restart,
                 stopping_since: observed.stopping_since,
-                over: accounted,
+                over: accounted(container),
                 now,
             };
             settled(list, &container.name, terminal)

@@ -21,6 +21,7 @@ use super::take::{Done, Write};
 use crate::pod::attempt::{AttemptState, Hook};
 use crate::pod::observed::{Observation, Sandbox};
 use crate::pod::outcome::{self, Stop};
+use crate::pod::probe::{Answer, may_fail};
 use crate::pod::record::Record;
 use crate::pod::spec;
 use crate::pod::step::PodAction;
@@ -48,6 +49,7 @@ impl Worker {
                 *wake = Some(instant + wait.min(CLOCK_LOOK_PERIOD));
             }
             (PodAction::CreateSandbox, Some(pod)) => {
+                self.earlier_address = self.address();
                 self.observed.apply(Observation::SandboxCreating);
                 self.make(async move { sandbox::create(&context, &pod).await });
             }
@@ -75,9 +77,17 @@ impl Worker {
             }
             (PodAction::Probe { container, attempt, id, kind }, Some(pod)) => {
                 let Some(specification) = spec::find_container(&pod, &container).cloned() else { return };
+                let known = self.observed.containers.get(&container).and_then(|known| known.attempts.get(&attempt));
+                let may_fail = known.is_none_or(|known| may_fail(&specification, known, kind, now));
                 self.observed.apply(Observation::ProbeBegan { container, attempt, kind, at: now });
                 let address = self.address();
-                self.begin_abortable(async move { probe::probe(&context, &pod, &specification, attempt, &id, kind, &address).await });
+                self.begin_abortable(async move {
+                    let mut probed = probe::probe(&context, &pod, &specification, attempt, &id, kind, &address).await;
+                    if let (Observation::Probed { answer: answer @ Answer::Failure, .. }, false) = (&mut probed, may_fail) {
+                        *answer = Answer::Unknown;
+                    }
+                    probed
+                });
             }
             (PodAction::BeginStop, pod) => {
                 if let Some(pod) = pod.filter(|pod| outcome::stop(pod, &self.observed, now) == Some(Stop::Deadline)) {
@@ -168,8 +178,9 @@ impl Worker {
     /// Where the Pod's containers are reached from this machine.
     fn address(&self) -> String {
         match &self.observed.sandbox {
-            Sandbox::Ready { ip: Some(ip), .. } => ip.clone(),
-            _ => self.observed.host_ip.to_string(),
+            Sandbox::Ready { ip, .. } => ip.clone().unwrap_or_else(|| self.observed.host_ip.to_string()),
+            // Containers run on while it is confirmed. Their probes must not go to the machine meanwhile.
+            _ => self.earlier_address.clone(),
         }
     }
 

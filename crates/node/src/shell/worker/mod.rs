@@ -56,6 +56,8 @@ pub struct Worker {
     /// While it lasts, nothing is told of the Pod but its end.
     status_delay: StatusDelay,
     volumes: Arc<PodVolumes>,
+    /// Of the sandbox before it was last made or confirmed; empty before the first.
+    earlier_address: String,
     delete: Gate,
     signal: Gate,
     /// One task that keeps files of volumes as they should be, while a container runs.
@@ -122,6 +124,7 @@ impl Worker {
             status: Gate::new(),
             status_delay,
             volumes: Arc::default(),
+            earlier_address: String::new(),
             delete: Gate::new(),
             signal: Gate::new(),
             refreshing: JoinSet::new(),
