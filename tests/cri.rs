@@ -271,6 +271,13 @@ spec:
     assert_eq!(before["status"]["containerStatuses"][0]["containerID"], after["status"]["containerStatuses"][0]["containerID"]);
     assert_eq!(after["status"]["containerStatuses"][0]["restartCount"], 0);
     assert_eq!(k.ok(&["-n", "cri", "logs", "stays"]), "started\n");
+    // A sandbox that dies is made anew.
+    for task in containerd.ctr(&["tasks", "list"]).lines().filter(|line| line.contains("RUNNING")) {
+        let process = task.split_whitespace().nth(1).unwrap().parse().unwrap();
+        let _ = nix::sys::signal::kill(nix::unistd::Pid::from_raw(process), nix::sys::signal::Signal::SIGKILL);
+    }
+    let state = "{.status.containerStatuses[0].restartCount} {.status.containerStatuses[0].ready}";
+    assert!(k.watch_until(&stays, state, |state| state.ends_with(" true") && !state.starts_with('0')).is_some());
 
     server.stop();
     assert_eq!(containerd.ctr(&["containers", "list", "-q"]), "", "every container is removed");

@@ -23,6 +23,8 @@ const CHECKS: &[(&str, Check)] = &[
     ("hooks and probes that run programs", programs),
     ("restart rules", restart_rules),
     ("parts of volumes", parts_of_volumes),
+    ("volumes within a ConfigMap", nested_volumes),
+    ("ends that others get in the way of", disturbed_ends),
     ("directories of any depth", deep_directories),
     ("files that come and change", files_of_a_config_map),
     ("claims", claims),
@@ -194,6 +196,38 @@ fn parts_of_volumes(k: &Kubectl) {
     assert_eq!(k.ok(&["logs", &name, "-c", "first"]), "1\n2\n0 4711\n4711:2777\nfull\n");
     let message = pod["status"]["containerStatuses"][0]["state"]["terminated"]["message"].as_str().unwrap();
     assert!(message.contains("subPath leads out of its volume"), "{message}");
+}
+
+fn nested_volumes(k: &Kubectl) {
+    k.ok(&["create", "configmap", "outer", "--from-literal=key=value"]);
+    let volumes =
+        "      volumes: [{name: shared, emptyDir: {}}, {name: outer, configMap: {name: outer, items: [{key: key, path: ./file}]}}]\n";
+    let mounts = "        volumeMounts: [{name: outer, mountPath: /app}, {name: shared, mountPath: /app/cache}, \
+                  {name: outer, mountPath: /app/again/, subPath: file}, {name: outer, mountPath: /var/run/secrets}]\n        \
+                  workingDir: /not/there\n        securityContext: {readOnlyRootFilesystem: true}\n";
+    let script = "cd /app; touch cache/x && cat file again; touch y 2>/dev/null || ls /var/run/secrets/kubernetes.io/serviceaccount/token";
+    k.apply(&job("nested", "Never", &[], &[container("app", script, mounts)], volumes));
+    k.wait("condition=complete", "job/nested");
+    assert_eq!(k.ok(&["logs", "job/nested"]), "valuevalue/var/run/secrets/kubernetes.io/serviceaccount/token\n");
+}
+
+fn disturbed_ends(k: &Kubectl) {
+    // A sidecar goes on writing into the output of a container that has ended.
+    let flood = "until [ -s /shared/pid ]; do sleep 0.1; done; exec 3>/proc/$(cat /shared/pid)/fd/1; touch /shared/begun; exec yes >&3";
+    let side = container("side", flood, &format!("{MOUNT}        restartPolicy: Always\n"));
+    let app = container("app", "echo $$$$ > /shared/pid; until [ -e /shared/begun ]; do sleep 0.1; done", MOUNT);
+    k.apply(&job("flooded", "Never", &[side], &[app], &format!("{SHARED}      shareProcessNamespace: true\n")));
+    // A hook ends with its container, which has done its work.
+    let hook = "        lifecycle: {postStart: {exec: {command: [sh, -c, 'touch /hooked; exec sleep 600']}}}\n";
+    k.apply(&job("hooked", "OnFailure", &[], &[container("app", "until [ -e /hooked ]; do sleep 0.1; done", hook)], ""));
+    // A container ends well each time that its probe has it ended.
+    let probe = "        livenessProbe: {exec: {command: ['false']}, periodSeconds: 1, failureThreshold: 1}\n";
+    let polite = job("polite", "OnFailure", &[], &[container("app", "trap 'exit 0' TERM; while :; do sleep 0.1; done", probe)], "");
+    k.apply(&polite.replace("backoffLimit: 3", "backoffLimit: 1"));
+    k.wait("condition=failed", "job/polite");
+    k.wait("condition=complete", "job/flooded");
+    k.wait("condition=complete", "job/hooked");
+    assert_eq!(pod(k, "hooked")["status"]["containerStatuses"][0]["restartCount"], 0);
 }
 
 fn deep_directories(k: &Kubectl) {

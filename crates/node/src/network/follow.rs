@@ -15,12 +15,12 @@ use piecework_client::backoff::{Backoff, RetryLimits};
 use piecework_client::complaint::Told;
 use piecework_client::informer::{Cache, Informer};
 use tokio::sync::Notify;
-use tokio::time::sleep;
+use tokio::time::{MissedTickBehavior, interval, sleep};
 
 use super::ready::Network;
 use super::services::join;
 use super::{elsewhere, health};
-use crate::limits::{FORWARDING_INTERVAL, FORWARDING_RETRY_CAP, NODE_RETRY_CAP};
+use crate::limits::{FORWARDING_CHECK_INTERVAL, FORWARDING_INTERVAL, FORWARDING_RETRY_CAP, NODE_RETRY_CAP};
 
 /// Tells `run` that a Pod with a port of the machine changed.
 pub fn watch_host_ports(informer: &mut Informer<Pod>) -> Arc<Notify> {
@@ -150,9 +150,20 @@ fn publish(network: &Network, services: &Cache<Service>, slices: &Cache<Endpoint
 
 async fn apply_changes(network: &Network, changed: &Notify, publish: impl Fn()) -> Infallible {
     let mut backoff = Backoff::new(RetryLimits { base: FORWARDING_INTERVAL, cap: FORWARDING_RETRY_CAP });
+    let mut checks = interval(FORWARDING_CHECK_INTERVAL);
+    checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
-        changed.notified().await;
-        publish();
+        tokio::select! {
+            biased;
+            _ = checks.tick() => {
+                // A machine without `nft` was told of when the rules were to be made.
+                if let Err(error @ piecework_runtime::Error::Failed(_)) = network.runtime.restore_forwarding().await {
+                    tracing::warn!(%error, "the rules of the Pod network could not be made anew");
+                }
+                continue;
+            }
+            () = changed.notified() => publish(),
+        }
         let pause = match network.apply().await {
             Ok(()) => {
                 backoff.reset();

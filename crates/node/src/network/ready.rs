@@ -4,7 +4,7 @@
 //! with names, Services and ports of the machine. Never: a second set of listeners; two changes of the rules at a time.
 
 use std::collections::{BTreeMap, btree_map::Entry};
-use std::net::{IpAddr, SocketAddr, SocketAddrV4};
+use std::net::{IpAddr, SocketAddrV4};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use k8s_openapi::api::core::v1::Pod;
@@ -100,24 +100,21 @@ impl Network {
         let Some(pods) = self.runtime.pod_network(cluster.service_range).await.map_err(|error| error.to_string())? else {
             return Ok(None);
         };
-        let api = self.api_for_pods(cluster, pods).await?;
-        let dns = match dns::bind(pods.gateway).await {
-            Ok(bound) => {
-                let zone = Zone { domain: DOMAIN.into(), services: cluster.service_range, pods: pods.range, api: cluster.api_service() };
-                self.spawn(dns::Server::new(zone, self.services.subscribe()).run(bound));
-                Some(ClusterDns { domain: DOMAIN.into(), server: pods.gateway })
-            }
-            Err(error) => {
-                tracing::warn!(
-                    "Pods have no names of Services, only those of this machine's resolvers: port 53 of {}: {error}",
-                    pods.gateway
-                );
-                None
-            }
-        };
-        let ready = Ready { pods, api, dns };
         self.known.wait().await;
+        let (api, to_api) = api_for_pods(cluster, pods).await?;
+        let bound = dns::bind(pods.gateway).await.inspect_err(|error| {
+            tracing::warn!("Pods have no names of Services, only those of this machine's resolvers: port 53 of {}: {error}", pods.gateway);
+        });
+        let ready = Ready { pods, api, dns: bound.is_ok().then(|| ClusterDns { domain: DOMAIN.into(), server: pods.gateway }) };
         self.apply_to(cluster, &ready).await?;
+        // Only now is anything served: after a failure the next try must find the ports free.
+        if let Some(listener) = to_api {
+            self.spawn(relay::run(listener, cluster.api_on_host(), pods.range));
+        }
+        if let Ok(bound) = bound {
+            let zone = Zone { domain: DOMAIN.into(), services: cluster.service_range, pods: pods.range, api: cluster.api_service() };
+            self.spawn(dns::Server::new(zone, self.services.subscribe()).run(bound));
+        }
         Ok(Some(ready))
     }
 
@@ -169,8 +166,8 @@ impl Network {
         });
         for port in on_loopback {
             if let Entry::Vacant(vacant) = relays.entry(port) {
-                match self.relay(port.0.into(), port.1.into(), ready.pods).await {
-                    Ok((_, relay)) => drop(vacant.insert(relay)),
+                match TcpListener::bind(port.0).await {
+                    Ok(listener) => drop(vacant.insert(self.spawn(relay::run(listener, port.1.into(), ready.pods.range)))),
                     Err(error) => tracing::warn!("port {} does not work on this machine's loopback: {error}", port.0.port()),
                 }
             }
@@ -189,29 +186,18 @@ impl Network {
         }
         *told = now;
     }
+}
 
-    /// Where packets of Pods to the API server end: an API server on this machine's loopback, or with an IPv6 address, is out of their
-    /// reach.
-    async fn api_for_pods(&self, cluster: &ClusterNetwork, pods: PodNetwork) -> Result<SocketAddrV4, String> {
-        match cluster.api.ip() {
-            IpAddr::V4(address) if address.is_unspecified() => Ok(SocketAddrV4::new(pods.gateway, cluster.api.port())),
-            IpAddr::V4(address) if !address.is_loopback() => Ok(SocketAddrV4::new(address, cluster.api.port())),
-            _ => {
-                let (bound, _) = self.relay((pods.gateway, 0).into(), cluster.api_on_host(), pods).await?;
-                Ok(SocketAddrV4::new(pods.gateway, bound.port()))
-            }
+/// Where packets of Pods to the API server end. One on this machine's loopback, or with an IPv6 address, is out of their reach: then also
+/// the listener whose connections have to be passed on to it.
+async fn api_for_pods(cluster: &ClusterNetwork, pods: PodNetwork) -> Result<(SocketAddrV4, Option<TcpListener>), String> {
+    match cluster.api.ip() {
+        IpAddr::V4(address) if address.is_unspecified() => Ok((SocketAddrV4::new(pods.gateway, cluster.api.port()), None)),
+        IpAddr::V4(address) if !address.is_loopback() => Ok((SocketAddrV4::new(address, cluster.api.port()), None)),
+        _ => {
+            let failed = |error: std::io::Error| format!("listen on {}: {error}", pods.gateway);
+            let listener = pod_side::listen((pods.gateway, 0).into()).await.map_err(failed)?;
+            Ok((SocketAddrV4::new(pods.gateway, listener.local_addr().map_err(failed)?.port()), Some(listener)))
         }
-    }
-
-    /// Passes connections to `address` on to `target`.
-    async fn relay(&self, address: SocketAddr, target: SocketAddr, pods: PodNetwork) -> Result<(SocketAddr, AbortHandle), String> {
-        let failed = |error: std::io::Error| format!("listen on {address}: {error}");
-        let listener = match address.ip() == pods.gateway {
-            true => pod_side::listen(address).await,
-            false => TcpListener::bind(address).await,
-        };
-        let listener = listener.map_err(failed)?;
-        let bound = listener.local_addr().map_err(failed)?;
-        Ok((bound, self.spawn(relay::run(listener, target, pods.range))))
     }
 }

@@ -3,54 +3,19 @@
 //! In: a listener, a target. Out: bytes, both ways. Never: looks at them; serves a peer that is neither a Pod here nor this machine; more
 //! connections than `RELAYED_CONNECTIONS` at a time; lets one Pod take the others' places.
 
-use std::collections::HashMap;
-use std::net::{IpAddr, SocketAddr};
-use std::sync::Arc;
+use std::net::SocketAddr;
 
 use piecework_runtime::{forwarding::AddressRange, pod_side};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::task::JoinSet;
 
-use super::is_local;
+use super::{is_local, places::Places};
 use crate::accept;
 use crate::limits::{RELAYED_CONNECTIONS, RELAYED_CONNECTIONS_OF_A_POD};
 
-/// Who may have how many connections.
-struct Places {
-    all: Arc<Semaphore>,
-    /// Of Pods that have any.
-    pods: HashMap<IpAddr, Arc<Semaphore>>,
-}
-
-/// Free again when it is dropped.
-struct Place {
-    _of_all: OwnedSemaphorePermit,
-    _of_pod: Option<OwnedSemaphorePermit>,
-}
-
-impl Places {
-    fn new() -> Self {
-        Places { all: Arc::new(Semaphore::new(RELAYED_CONNECTIONS)), pods: HashMap::new() }
-    }
-
-    /// `pod`: None for this machine itself, whose many programs have one address. Out: None when there is no place left.
-    fn take(&mut self, pod: Option<IpAddr>) -> Option<Place> {
-        self.pods.retain(|_, places| places.available_permits() < RELAYED_CONNECTIONS_OF_A_POD);
-        let of_pod = match pod {
-            Some(pod) => {
-                let places = self.pods.entry(pod).or_insert_with(|| Arc::new(Semaphore::new(RELAYED_CONNECTIONS_OF_A_POD)));
-                Some(Arc::clone(places).try_acquire_owned().ok()?)
-            }
-            None => None,
-        };
-        Some(Place { _of_all: Arc::clone(&self.all).try_acquire_owned().ok()?, _of_pod: of_pod })
-    }
-}
-
 /// Runs until it is dropped; connections end with it.
 pub async fn run(listener: TcpListener, target: SocketAddr, pods: AddressRange) {
-    let mut places = Places::new();
+    let mut places = Places::new(RELAYED_CONNECTIONS, RELAYED_CONNECTIONS_OF_A_POD, pods);
     let mut connections = JoinSet::new();
     loop {
         let (stream, peer) = accept::next(&listener, "a connection of a Pod").await;
@@ -58,8 +23,7 @@ pub async fn run(listener: TcpListener, target: SocketAddr, pods: AddressRange) 
         if !is_local(peer.ip(), pods) {
             continue;
         }
-        let pod = Some(peer.ip()).filter(|address| matches!(address, IpAddr::V4(address) if pods.contains(*address)));
-        let Some(place) = places.take(pod) else {
+        let Some(place) = places.take(peer.ip()) else {
             tracing::debug!(%peer, %target, "closed a connection: its peer, or all together, have too many");
             continue;
         };
@@ -85,19 +49,6 @@ mod tests {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
     use super::*;
-
-    #[test]
-    fn one_pod_leaves_places_for_the_others() {
-        let [one, other]: [Option<IpAddr>; 2] = ["10.4.8.2", "10.4.8.3"].map(|text| text.parse().ok());
-        let mut places = Places::new();
-        let held: Vec<Place> = std::iter::from_fn(|| places.take(one)).collect();
-        assert_eq!(held.len(), RELAYED_CONNECTIONS_OF_A_POD);
-        assert!(places.take(other).is_some() && places.take(None).is_some());
-        drop(held);
-        assert!(places.take(one).is_some());
-        let all: Vec<Place> = std::iter::from_fn(|| places.take(None)).collect();
-        assert_eq!((all.len(), places.take(other).is_none()), (RELAYED_CONNECTIONS, true));
-    }
 
     #[tokio::test]
     async fn bytes_go_both_ways_and_ends_are_told() {

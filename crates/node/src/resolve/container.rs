@@ -3,11 +3,12 @@
 //! In: the Pod, the image, sources, facts of the node, directories. Out: `ContainerSpec` and the volumes to prepare, or why not.
 //! Never: I/O; a Kubernetes type in what it returns.
 
-use std::path::PathBuf;
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
 
 use k8s_openapi::api::core::v1::{Container, Pod};
 use piecework_images::Image;
-use piecework_runtime::{ContainerSpec, Seccomp, Security};
+use piecework_runtime::{ContainerSpec, Mount, Seccomp, Security};
 
 use super::downward::NodeFacts;
 use super::projected::Origin;
@@ -79,11 +80,17 @@ pub fn container_spec(from: &Ingredients<'_>) -> Result<(ContainerSpec, Plan), U
                 .map_or_else(|| TERMINATION_MESSAGE_PATH.to_owned(), volumes::absolute),
         ),
         rlimits: Vec::new(),
-        image_volumes: config.volumes.clone(),
+        image_volumes: image_volumes(&config.volumes, &volumes.mounts),
         start_matters: from.container.lifecycle.as_ref().is_some_and(|lifecycle| lifecycle.post_start.is_some()),
         sees_processes_of: None,
     };
     Ok((specification, volumes))
+}
+
+/// As containerd: a relative path begins at the root, and what the Pod mounts there, which may be a file, takes its place.
+fn image_volumes(declared: &[String], mounts: &[Mount]) -> Vec<String> {
+    let taken: BTreeSet<&Path> = mounts.iter().map(|mount| Path::new(&mount.target)).chain([Path::new("/")]).collect();
+    declared.iter().map(|path| volumes::absolute(path)).filter(|path| !taken.contains(Path::new(path))).collect()
 }
 
 /// The normalised reference that the Pod's own text stands for, as container runtimes report it.

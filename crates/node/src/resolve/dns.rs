@@ -90,12 +90,16 @@ impl File {
         let Some(config) = config else { return };
         self.servers.extend(config.nameservers.iter().flatten().cloned());
         self.searches.extend(config.searches.iter().flatten().cloned());
-        for option in config.options.iter().flatten() {
-            let name = option.name.clone().unwrap_or_default();
-            // An option of the Pod takes the place of one with its name.
-            self.options.retain(|has| has.split(':').next() != Some(name.as_str()));
-            self.options.push(option.value.as_ref().map_or(name.clone(), |value| format!("{name}:{value}")));
+        // An option takes the place of earlier ones with its name.
+        let (mut named, mut own) = (std::collections::BTreeSet::new(), Vec::new());
+        for option in config.options.iter().flatten().rev() {
+            let name = option.name.as_deref().unwrap_or_default();
+            if named.insert(name) {
+                own.push(option.value.as_ref().map_or(name.to_owned(), |value| format!("{name}:{value}")));
+            }
         }
+        self.options.retain(|has| !named.contains(has.split(':').next().unwrap_or_default()));
+        self.options.extend(own.into_iter().rev());
     }
 
     fn render(mut self) -> String {

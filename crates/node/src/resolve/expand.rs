@@ -11,7 +11,7 @@ use crate::limits::{ARGUMENTS_BYTES, EXPANDED_BYTES};
 /// Replaces references to known variables, up to a length with which no program starts: that is then the container's error.
 pub fn expand(text: &str, variables: &BTreeMap<String, String>) -> String {
     let mut expanded = String::with_capacity(text.len());
-    let mut rest = text;
+    let (mut rest, unclosed) = (text, unclosed(text));
     while expanded.len() < EXPANDED_BYTES
         && let Some(dollar) = rest.find('$')
     {
@@ -20,7 +20,7 @@ pub fn expand(text: &str, variables: &BTreeMap<String, String>) -> String {
         if let Some(tail) = after.strip_prefix('$') {
             expanded.push('$');
             rest = tail;
-        } else if let Some((name, tail)) = after.strip_prefix('(').and_then(|reference| reference.split_once(')')) {
+        } else if let Some((name, tail)) = reference(after, unclosed) {
             match variables.get(name) {
                 Some(value) => expanded.push_str(value),
                 None => {
@@ -39,7 +39,17 @@ pub fn expand(text: &str, variables: &BTreeMap<String, String>) -> String {
     expanded
 }
 
-/// The same for each word of a command, up to so many bytes that no program starts with it.
+/// Bytes at the end of the text in which no reference can be closed.
+fn unclosed(text: &str) -> usize {
+    text.rsplit(')').next().map_or(0, str::len)
+}
+
+/// The name that follows a `$`, and the rest. It is not looked for where it cannot end: that would read all the rest for each `$(`.
+fn reference(after: &str, unclosed: usize) -> Option<(&str, &str)> {
+    after.strip_prefix('(').filter(|rest| rest.len() > unclosed)?.split_once(')')
+}
+
+/// [`expand`] for each word of a command, up to so many bytes that no program starts with it.
 pub fn expand_words(words: &[String], variables: &BTreeMap<String, String>) -> Vec<String> {
     let mut bytes: usize = 0;
     let expanded = |word: &String| {
@@ -53,12 +63,12 @@ pub fn expand_words(words: &[String], variables: &BTreeMap<String, String>) -> V
 /// Names that the text refers to and that have no value, or an empty one.
 pub fn without_value(text: &str, variables: &BTreeMap<String, String>) -> BTreeSet<String> {
     let mut names = BTreeSet::new();
-    let mut rest = text;
+    let (mut rest, unclosed) = (text, unclosed(text));
     while let Some(dollar) = rest.find('$') {
         let after = &rest[dollar + 1..];
         if let Some(tail) = after.strip_prefix('$') {
             rest = tail;
-        } else if let Some((name, tail)) = after.strip_prefix('(').and_then(|reference| reference.split_once(')')) {
+        } else if let Some((name, tail)) = reference(after, unclosed) {
             if variables.get(name).is_none_or(String::is_empty) {
                 names.insert(name.to_owned());
             }

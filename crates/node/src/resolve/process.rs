@@ -16,10 +16,12 @@ pub fn arguments(container: &Container, image: &ImageConfig, variables: &BTreeMa
     let expanded = |list: &Option<Vec<String>>| expand_words(list.as_deref().unwrap_or_default(), variables);
     let command = expanded(&container.command);
     let args = expanded(&container.args);
+    // `ENTRYPOINT [""]` is how an image says that it has none; containerd reads it so.
+    let entrypoint = if image.entrypoint == [""] { Vec::new() } else { image.entrypoint.clone() };
     let line = match (command.is_empty(), args.is_empty()) {
         (false, _) => [command, args].concat(),
-        (true, false) => [image.entrypoint.clone(), args].concat(),
-        (true, true) => [image.entrypoint.clone(), image.cmd.clone()].concat(),
+        (true, false) => [entrypoint, args].concat(),
+        (true, true) => [entrypoint, image.cmd.clone()].concat(),
     };
     if line.is_empty() {
         return Err(ConfigError("no command specified: neither the container nor its image names a program".into()));
@@ -42,8 +44,8 @@ pub fn user(pod: &str, spec: &PodSpec, container: &Container, image: &ImageConfi
     let gid = own.and_then(|own| own.run_as_group).or_else(|| pod.and_then(|pod| pod.run_as_group));
     let non_root = own.and_then(|own| own.run_as_non_root).or_else(|| pod.and_then(|pod| pod.run_as_non_root)) == Some(true);
     let image_user = image.user.split(':').next().unwrap_or_default();
-    // As the runtime reads it: `00` and `+0` are root too.
-    let image_uid = if image_user.is_empty() { Some(0) } else { image_user.parse::<i64>().ok() };
+    // As the runtime reads it: `00` and `+0` are root too. So is 2^32 for an old containerd.
+    let image_uid = if image_user.is_empty() { Some(0) } else { image_user.parse::<i32>().ok() };
     if non_root {
         match (uid, image_uid) {
             (Some(0), _) => return Err(ConfigError(format!("container's runAsUser breaks non-root policy {whose}"))),
@@ -71,13 +73,8 @@ pub fn user(pod: &str, spec: &PodSpec, container: &Container, image: &ImageConfi
 pub fn supplemental_groups(spec: &PodSpec) -> Vec<u32> {
     let Some(context) = &spec.security_context else { return Vec::new() };
     let listed = context.supplemental_groups.iter().flatten().chain(context.fs_group.iter());
-    let mut groups: Vec<u32> = Vec::new();
-    for group in listed.filter_map(|group| u32::try_from(*group).ok()) {
-        if !groups.contains(&group) {
-            groups.push(group);
-        }
-    }
-    groups
+    let mut seen = std::collections::BTreeSet::new();
+    listed.filter_map(|group| u32::try_from(*group).ok()).filter(|group| seen.insert(*group)).collect()
 }
 
 #[cfg(test)]
@@ -115,6 +112,12 @@ mod tests {
             let got = arguments(&container(spec.clone()), &image, &[("V".into(), "1".into())].into()).ok();
             assert_eq!(got.map(|line| line.join(" ")).as_deref(), wanted, "{spec}");
         }
+    }
+
+    #[test]
+    fn an_empty_entrypoint_is_none() {
+        let image = ImageConfig { entrypoint: vec![String::new()], cmd: vec!["sh".into()], ..ImageConfig::default() };
+        assert_eq!(arguments(&Container::default(), &image, &BTreeMap::new()).unwrap(), ["sh"]);
     }
 
     #[test]

@@ -166,9 +166,10 @@ pub fn preparations(spec: &PodSpec, volumes: &[&Volume], from: &Origin<'_>, plac
     Ok(preparations)
 }
 
-/// A path in the container as the runtime takes it: the API allows relative ones, which begin at the root.
+/// A path in the container as the runtime takes it: the API allows relative ones, which begin at the root, and a slash after
+/// the name of a file.
 pub(super) fn absolute(path: &str) -> String {
-    if path.starts_with('/') { path.to_owned() } else { format!("/{path}") }
+    format!("/{}", path.trim_matches('/'))
 }
 
 /// The part of the volume that is mounted; `None`: all of it.
@@ -302,9 +303,9 @@ pub(super) fn files(
     Ok(files)
 }
 
-/// A relative path without `..`.
+/// A relative path without `..`, cleaned of `.`.
 pub(super) fn inside(path: &str) -> Result<PathBuf, ConfigError> {
-    let path = PathBuf::from(path);
+    let path: PathBuf = std::path::Path::new(path).components().filter(|component| *component != Component::CurDir).collect();
     let plain = path.components().all(|component| matches!(component, Component::Normal(_)));
     if plain && path.components().next().is_some() {
         Ok(path)
@@ -397,6 +398,13 @@ mod tests {
         ];
         for (volume, part) in refused {
             assert!(run(volume).unwrap_err().to_string().contains(part), "{part}");
+        }
+    }
+
+    #[test]
+    fn paths_of_items_are_cleaned() {
+        for (path, expected) in [("./a", Some("a")), ("a/./b/", Some("a/b")), (".", None), ("./../a", None), ("/a", None)] {
+            assert_eq!(inside(path).ok().as_ref().and_then(|path| path.to_str()), expected, "{path}");
         }
     }
 

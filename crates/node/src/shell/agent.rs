@@ -48,8 +48,7 @@ pub async fn run(
     // Pods of an earlier agent run already, and miss their Services.
     let mut awaited = on_disk.values().any(|sandbox| sandbox.ip.is_some());
     let shared = Arc::clone(&context);
-    let network = shared.network.ready();
-    tokio::pin!(network);
+    let mut network = Box::pin(shared.network.ready());
     let records = records::load_all(context.paths.records()).await;
     let facts = &context.facts;
     let capacity =
@@ -92,6 +91,8 @@ pub async fn run(
             _ = &mut following => {}
         }
     }
+    // A worker may wait for what this has begun; now it goes on with that itself.
+    drop(network);
     while let Some(finished) = agent.workers.join_next().await {
         agent.finished(finished);
     }

@@ -77,7 +77,7 @@ pub fn written(volumes: &Path) -> BTreeSet<String> {
     entries.filter(|entry| entry.path().join(DATA).exists()).filter_map(|entry| entry.file_name().into_string().ok()).collect()
 }
 
-fn make_directory(path: &Path, group: Option<u32>) -> io::Result<()> {
+pub(super) fn make_directory(path: &Path, group: Option<u32>) -> io::Result<()> {
     fs::create_dir_all(path)?;
     fs::set_permissions(path, fs::Permissions::from_mode(if group.is_some() { GROUP_DIRECTORY_MODE } else { DIRECTORY_MODE }))?;
     give_to_group(path, group)
@@ -132,7 +132,7 @@ fn first_parts(files: &[File]) -> BTreeSet<PathBuf> {
     files.iter().filter_map(|file| file.path.components().next()).map(|first| PathBuf::from(first.as_os_str())).collect()
 }
 
-/// A link for the first part of every path; links that lead nowhere any more go.
+/// A link for the first part of every path; links that lead nowhere any more go. What is no link is a mount point (`mount_points`).
 fn links(path: &Path, files: &[File]) -> io::Result<()> {
     let wanted = first_parts(files);
     for name in &wanted {
@@ -142,8 +142,9 @@ fn links(path: &Path, files: &[File]) -> io::Result<()> {
         }
     }
     for entry in fs::read_dir(path)? {
-        let name = PathBuf::from(entry?.file_name());
-        if !name.to_string_lossy().starts_with("..") && !wanted.contains(&name) {
+        let entry = entry?;
+        let name = PathBuf::from(entry.file_name());
+        if entry.file_type()?.is_symlink() && !name.to_string_lossy().starts_with("..") && !wanted.contains(&name) {
             remove(&path.join(&name))?;
         }
     }

@@ -9,6 +9,7 @@ use std::collections::BTreeSet;
 
 use k8s_openapi::api::core::v1::{Container, Pod, Secret};
 use kube::Api;
+use piecework_client::path::find;
 use piecework_images::credentials::Keyring;
 use piecework_images::{Error, Image};
 
@@ -82,9 +83,9 @@ async fn keyring(context: &Context, pod: &Pod) -> Keyring {
     let mut keyring = Keyring::default();
     let names = pod.spec.as_ref().and_then(|spec| spec.image_pull_secrets.as_deref()).unwrap_or_default();
     let secrets: Api<Secret> = Api::namespaced(context.client.clone(), pod.metadata.namespace.as_deref().unwrap_or_default());
-    let mut missing = BTreeSet::new();
-    for name in names.iter().map(|reference| reference.name.as_str()).filter(|name| !name.is_empty()) {
-        let data = secrets.get_opt(name).await.ok().flatten().and_then(|secret| secret.data).unwrap_or_default();
+    let (mut seen, mut missing) = (BTreeSet::new(), BTreeSet::new());
+    for name in names.iter().map(|reference| reference.name.as_str()).filter(|name| !name.is_empty() && seen.insert(*name)) {
+        let data = find(&secrets, name).await.ok().flatten().and_then(|secret| secret.data).unwrap_or_default();
         let added = match (data.get(".dockerconfigjson"), data.get(".dockercfg")) {
             (Some(document), _) => keyring.add_config(&document.0).is_ok(),
             (None, Some(document)) => keyring.add_legacy(&document.0).is_ok(),

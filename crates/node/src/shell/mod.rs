@@ -23,6 +23,7 @@ pub mod images;
 #[cfg(test)]
 mod lifecycle_tests;
 pub mod memory;
+mod mount_points;
 mod ownership;
 pub mod paths;
 mod placement;
@@ -39,6 +40,7 @@ pub mod start;
 mod status_delay;
 #[cfg(test)]
 mod tests;
+mod tree_size;
 mod turns;
 pub mod usage;
 pub mod volume;

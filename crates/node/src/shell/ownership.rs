@@ -1,7 +1,7 @@
 //! Gives a volume that outlives Pods to the Pod's group (`fsGroup`), as upstream does: group, `rw` for it, and new entries inherit it.
 //!
-//! In: a directory. Out: changed owners and modes, where the filesystem lets them be changed. Never: opens a file; follows a link, also one
-//! that a container puts in place meanwhile: every step is from a descriptor of the directory before.
+//! In: a directory. Out: changed owners and modes, where the filesystem lets them be changed. Never: opens a file; follows a link in it,
+//! also one that a container puts in place meanwhile: every step is from a descriptor of the directory before.
 
 use std::fs::{File, Metadata, Permissions};
 use std::io;
@@ -44,7 +44,8 @@ fn pass_over(result: io::Result<()>, refused: &mut Option<io::Error>) -> io::Res
 }
 
 fn give_all(path: &Path, group: u32, on_mismatch: bool, refused: &mut Option<io::Error>) -> io::Result<()> {
-    let top = std::fs::OpenOptions::new().read(true).custom_flags(libc::O_DIRECTORY | libc::O_NOFOLLOW).open(path)?;
+    // The way to the volume is the administrator's, and may be a link: the mount follows it too.
+    let top = std::fs::OpenOptions::new().read(true).custom_flags(libc::O_DIRECTORY).open(path)?;
     if on_mismatch && is_given(&top.metadata()?, group) {
         return Ok(());
     }
@@ -162,7 +163,8 @@ mod tests {
             (found.gid(), found.mode() & 0o7777)
         };
         let before = shown(&outside.path().join("secret"));
-        give(root, 4321, true).unwrap();
+        symlink(root, outside.path().join("way")).unwrap();
+        give(&outside.path().join("way"), 4321, true).unwrap();
         assert_eq!(shown(&root.join("d/e/f")), (4321, 0o760));
         assert_eq!((shown(&root.join("d/e")).0, shown(&root.join("d/e")).1 & 0o2770), (4321, 0o2770));
         assert_eq!(shown(&root.join("link")).0, 4321);

@@ -10,6 +10,7 @@ use k8s_openapi::api::authentication::v1::{BoundObjectReference, TokenRequest, T
 use k8s_openapi::api::core::v1::{ConfigMap, Node, PersistentVolume, PersistentVolumeClaim, Pod, Secret, ServiceAccount};
 use kube::Api;
 use kube::api::PostParams;
+use piecework_client::path::find;
 
 use super::context::Context;
 use super::{atomic_files, authority};
@@ -36,7 +37,7 @@ pub async fn fetch(context: &Context, pod: &Pod, wanted: &Wanted) -> Result<Sour
     }
     let secrets: Api<Secret> = Api::namespaced(context.client.clone(), namespace);
     for name in &wanted.secrets {
-        if let Some(found) = secrets.get_opt(name).await? {
+        if let Some(found) = find(&secrets, name).await? {
             let data = found.data.unwrap_or_default().into_iter().map(|(key, value)| (key, value.0)).collect();
             sources.secrets.insert(name.clone(), data);
         }
@@ -62,7 +63,7 @@ pub async fn fetch(context: &Context, pod: &Pod, wanted: &Wanted) -> Result<Sour
 /// The volume behind a claim, or why there is none for the Pod.
 async fn volume(context: &Context, namespace: &str, claim: &str) -> Result<Result<PersistentVolume, String>, kube::Error> {
     let claims: Api<PersistentVolumeClaim> = Api::namespaced(context.client.clone(), namespace);
-    let Some(found) = claims.get_opt(claim).await? else {
+    let Some(found) = find(&claims, claim).await? else {
         return Ok(Err(format!("failed to fetch PVC from API server: persistentvolumeclaims {claim:?} not found")));
     };
     // That of a claim that is not bound may be none of this node's business.
@@ -71,7 +72,7 @@ async fn volume(context: &Context, namespace: &str, claim: &str) -> Result<Resul
         Err(why) => return Ok(Err(why)),
     };
     let volumes: Api<PersistentVolume> = Api::all(context.client.clone());
-    Ok(match volumes.get_opt(name).await? {
+    Ok(match find(&volumes, name).await? {
         Some(volume) => claims::bound(&found, volume),
         None => Err(format!("failed to fetch PV {name} from API server: persistentvolumes {name:?} not found")),
     })
@@ -83,7 +84,7 @@ async fn config_map(context: &Context, namespace: &str, name: &str) -> Result<Op
         return Ok(Some(known));
     }
     let config_maps: Api<ConfigMap> = Api::namespaced(context.client.clone(), namespace);
-    let read = async { Ok::<_, kube::Error>(config_maps.get_opt(name).await?.map(Arc::new)) };
+    let read = async { Ok::<_, kube::Error>(find(&config_maps, name).await?.map(Arc::new)) };
     let found = context.config_maps.get(&format!("{namespace}/{name}"), read).await?;
     if let Some(found) = found.as_ref().filter(|_| of_authority) {
         context.authority.remember(namespace, found);

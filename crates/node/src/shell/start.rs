@@ -16,7 +16,7 @@ use super::turns::Making;
 use super::{disk, events, follow, sources};
 use crate::limits::LOGS_OF_EARLIER_RUNS;
 use crate::pod::attempt::AttemptState;
-use crate::pod::observed::{FAILED_MOUNT, Observation};
+use crate::pod::observed::{FAILED_MOUNT, Observation, SANDBOX_CHANGED};
 use crate::resolve::Unmade;
 use crate::resolve::container::{Ingredients, container_spec};
 use crate::resolve::downward::NodeFacts;
@@ -157,11 +157,16 @@ async fn try_start(
     let (memory, files) = (context.memory.clone(), context.paths.files(uid));
     let prepared = disk::work(move || {
         volumes.make(&memory, &files, &plan.preparations).map_err(refusal)?;
+        super::mount_points::make(&plan.mounts, &files)
+            .map_err(|error| create(format!("make a place for a volume in another: {error}")))?;
         let logs_made = std::fs::create_dir_all(&logs).and_then(|()| forget_logs(&logs, oldest));
         logs_made.map_err(|error| create(format!("{}: {error}", logs.display())))
     });
     prepared.await.map_err(create)??;
     let specification = ContainerSpec { sees_processes_of, ..specification };
     let started = context.turns.make(pod, Making::Container, context.runtime.start_container(&specification));
-    started.await.map_err(|error| create(error.to_string()))
+    started.await.map_err(|error| match error {
+        piecework_runtime::Error::NotFound(what) if what == uid => (SANDBOX_CHANGED, "the Pod's sandbox has died; it is made anew".into()),
+        error => create(error.to_string()),
+    })
 }

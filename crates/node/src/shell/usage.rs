@@ -3,11 +3,8 @@
 //! In: the Pods of this node. Out: amounts, evictions. Never: a look at a Pod without limits while there is room; a link followed; two
 //! measurements at a time.
 
-use std::collections::BTreeSet;
 use std::convert::Infallible;
-use std::io;
-use std::os::unix::fs::MetadataExt;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -17,14 +14,12 @@ use tokio::time::Instant;
 
 use super::context::Context;
 use super::disk;
+use super::tree_size::{self, Size};
 use crate::limits::{DISK_USAGE_PERIOD, DISK_USAGE_REST};
 use crate::pod::observed::Evicted;
 use crate::pod::spec;
 use crate::pod::storage_limits::{self, Usage};
 use crate::resolve::container::container_id;
-
-/// Bytes of the blocks that stat counts.
-const BLOCK: u64 = 512;
 
 /// Looks for ever.
 pub async fn watch(context: Arc<Context>, pods: Cache<Pod>) -> Infallible {
@@ -93,51 +88,12 @@ fn runs(pod: &Pod) -> Vec<(String, u32)> {
     spec::container_statuses(status).map(|status| (status.name.clone(), u32::try_from(status.restart_count).unwrap_or(0))).collect()
 }
 
-#[derive(Debug, Clone, Copy, Default)]
-struct Size {
-    bytes: u64,
-    inodes: u64,
-}
-
-impl Size {
-    fn add(&mut self, found: &std::fs::Metadata) {
-        self.bytes = self.bytes.saturating_add(found.blocks().saturating_mul(BLOCK));
-        self.inodes = self.inodes.saturating_add(1);
-    }
-}
-
 async fn size_of(path: PathBuf) -> Size {
-    disk::work(move || tree(&path).unwrap_or_default()).await.unwrap_or_default()
-}
-
-/// What `du` would say. Entries that go away meanwhile count nothing.
-fn tree(path: &Path) -> io::Result<Size> {
-    let found = std::fs::symlink_metadata(path)?;
-    let (mut sum, mut linked) = (Size::default(), BTreeSet::new());
-    sum.add(&found);
-    if found.is_dir() {
-        let mut open = vec![path.to_owned()];
-        while let Some(directory) = open.pop() {
-            for entry in std::fs::read_dir(directory).into_iter().flatten().flatten() {
-                // Of a link this is the link.
-                let Ok(inner) = entry.metadata() else { continue };
-                // Conda and uv give one file many names: it takes its room once.
-                if !inner.is_dir() && inner.nlink() > 1 && !linked.insert(inner.ino()) {
-                    continue;
-                }
-                sum.add(&inner);
-                if inner.is_dir() && inner.dev() == found.dev() {
-                    open.push(entry.path());
-                }
-            }
-        }
-    }
-    Ok(sum)
+    disk::work(move || tree_size::of(&path).unwrap_or_default()).await.unwrap_or_default()
 }
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used)]
     use super::*;
 
     #[test]
@@ -145,19 +101,5 @@ mod tests {
         for (look, pause) in [(0, 10), (2, 10), (60, 240)] {
             assert_eq!(pause_after(Duration::from_secs(look)).as_secs(), pause);
         }
-    }
-
-    #[test]
-    fn a_tree_without_what_links_lead_to_and_each_file_once() {
-        let root = tempfile::tempdir().unwrap();
-        let outside = tempfile::tempdir().unwrap();
-        std::fs::write(outside.path().join("big"), vec![1; 1 << 20]).unwrap();
-        std::fs::create_dir_all(root.path().join("a/b")).unwrap();
-        std::fs::write(root.path().join("a/b/file"), vec![1; 256 << 10]).unwrap();
-        std::fs::hard_link(root.path().join("a/b/file"), root.path().join("a/again")).unwrap();
-        std::os::unix::fs::symlink(outside.path(), root.path().join("a/link")).unwrap();
-        let size = tree(root.path()).unwrap();
-        assert!(((256 << 10)..(512 << 10)).contains(&size.bytes), "{size:?}");
-        assert_eq!(size.inodes, 5);
     }
 }

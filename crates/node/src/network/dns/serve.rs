@@ -1,7 +1,7 @@
 //! The server's sockets: UDP and TCP on the bridge's address.
 //!
 //! In: requests of Pods and of this machine. Out: responses. Never: a response to anybody else; more than `DNS_QUESTIONS` questions to
-//! other resolvers and `DNS_CONNECTIONS` TCP connections at a time.
+//! other resolvers and `DNS_CONNECTIONS` TCP connections at a time; all of them for one Pod.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -11,7 +11,7 @@ use hickory_proto::op::ResponseCode;
 use piecework_runtime::pod_side;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
@@ -19,8 +19,9 @@ use super::answer::{Zone, answer};
 use super::message::{self, Request};
 use super::upstream;
 use crate::accept;
-use crate::limits::{DNS_CONNECTION_IDLE, DNS_CONNECTIONS, DNS_QUESTIONS};
+use crate::limits::{DNS_CONNECTION_IDLE, DNS_CONNECTIONS, DNS_CONNECTIONS_OF_A_POD, DNS_QUESTIONS, DNS_QUESTIONS_OF_A_POD};
 use crate::network::is_local;
+use crate::network::places::Places;
 use crate::network::services::Services;
 
 const PORT: u16 = 53;
@@ -44,7 +45,6 @@ pub async fn bind(address: Ipv4Addr) -> io::Result<Bound> {
 pub struct Server {
     pub zone: Zone,
     pub services: watch::Receiver<Arc<Services>>,
-    questions: Semaphore,
 }
 
 enum Outcome {
@@ -56,7 +56,7 @@ enum Outcome {
 
 impl Server {
     pub fn new(zone: Zone, services: watch::Receiver<Arc<Services>>) -> Arc<Self> {
-        Arc::new(Server { zone, services, questions: Semaphore::new(DNS_QUESTIONS) })
+        Arc::new(Server { zone, services })
     }
 
     /// Runs until it is dropped.
@@ -66,6 +66,7 @@ impl Server {
 
     async fn serve_udp(self: Arc<Self>, socket: Arc<UdpSocket>) {
         let mut asking = JoinSet::new();
+        let mut places = Places::new(DNS_QUESTIONS, DNS_QUESTIONS_OF_A_POD, self.zone.pods);
         let mut buffer = vec![0; REQUEST_BYTES];
         loop {
             while asking.try_join_next().is_some() {}
@@ -82,13 +83,16 @@ impl Server {
             }
             match self.outcome(&buffer[..length], true) {
                 Outcome::Respond(bytes) => respond(&socket, &bytes, peer).await,
-                Outcome::Ask(request) => {
-                    let (server, socket, bytes) = (Arc::clone(&self), Arc::clone(&socket), buffer[..length].to_vec());
-                    asking.spawn(async move {
-                        let response = server.ask(&request, &bytes, true).await;
-                        respond(&socket, &response, peer).await;
-                    });
-                }
+                Outcome::Ask(request) => match places.take(peer.ip()) {
+                    Some(place) => {
+                        let (socket, bytes) = (Arc::clone(&socket), buffer[..length].to_vec());
+                        asking.spawn(async move {
+                            respond(&socket, &ask(&request, &bytes, true).await, peer).await;
+                            drop(place);
+                        });
+                    }
+                    None => respond(&socket, &message::failure(&request, ResponseCode::ServFail), peer).await,
+                },
                 Outcome::Silence => {}
             }
         }
@@ -96,12 +100,12 @@ impl Server {
 
     async fn serve_tcp(self: Arc<Self>, listener: TcpListener) {
         let mut connections = JoinSet::new();
-        let places = Arc::new(Semaphore::new(DNS_CONNECTIONS));
+        let mut places = Places::new(DNS_CONNECTIONS, DNS_CONNECTIONS_OF_A_POD, self.zone.pods);
         loop {
-            // The semaphore is never closed.
-            let Ok(place) = Arc::clone(&places).acquire_owned().await else { return };
             let (stream, peer) = accept::next(&listener, "a DNS connection").await;
-            if self.serves(peer.ip()) {
+            if self.serves(peer.ip())
+                && let Some(place) = places.take(peer.ip())
+            {
                 let server = Arc::clone(&self);
                 connections.spawn(async move {
                     // A connection that breaks or rests has nobody to be told.
@@ -113,17 +117,18 @@ impl Server {
         }
     }
 
+    /// One question at a time, so the connection's place is also that of its question.
     async fn converse(&self, mut stream: TcpStream) -> io::Result<()> {
         loop {
             let mut request = vec![0; usize::from(timeout(DNS_CONNECTION_IDLE, stream.read_u16()).await??)];
             timeout(DNS_CONNECTION_IDLE, stream.read_exact(&mut request)).await??;
             let response = match self.outcome(&request, false) {
                 Outcome::Respond(bytes) => bytes,
-                Outcome::Ask(message) => self.ask(&message, &request, false).await,
+                Outcome::Ask(message) => ask(&message, &request, false).await,
                 Outcome::Silence => return Ok(()),
             };
             let length = u16::try_from(response.len()).map_err(io::Error::other)?;
-            stream.write_all(&[&length.to_be_bytes(), response.as_slice()].concat()).await?;
+            timeout(DNS_CONNECTION_IDLE, stream.write_all(&[&length.to_be_bytes(), response.as_slice()].concat())).await??;
         }
     }
 
@@ -142,14 +147,12 @@ impl Server {
             Request::Nonsense => Outcome::Silence,
         }
     }
+}
 
-    /// The host's resolvers are read each time: they change when the machine moves to another network.
-    async fn ask(&self, request: &hickory_proto::op::Message, bytes: &[u8], udp: bool) -> Vec<u8> {
-        let failure = || message::failure(request, ResponseCode::ServFail);
-        let Ok(_place) = self.questions.try_acquire() else { return failure() };
-        let text = tokio::fs::read_to_string(RESOLVERS).await.unwrap_or_default();
-        upstream::ask(&upstream::servers(&text), bytes, udp).await.unwrap_or_else(failure)
-    }
+/// The host's resolvers are read each time: they change when the machine moves to another network.
+async fn ask(request: &hickory_proto::op::Message, bytes: &[u8], udp: bool) -> Vec<u8> {
+    let text = tokio::fs::read_to_string(RESOLVERS).await.unwrap_or_default();
+    upstream::ask(&upstream::servers(&text), bytes, udp).await.unwrap_or_else(|| message::failure(request, ResponseCode::ServFail))
 }
 
 async fn respond(socket: &UdpSocket, bytes: &[u8], peer: SocketAddr) {
@@ -166,12 +169,12 @@ mod tests {
 
     use super::*;
 
-    #[tokio::test]
-    async fn udp_and_tcp_say_the_same() {
+    /// Of a node whose Pods have addresses on loopback. Out: where it serves UDP and TCP, and a question.
+    async fn serve() -> (SocketAddr, SocketAddr, Vec<u8>) {
         let zone = Zone {
             domain: "cluster.local".into(),
             services: "10.96.0.0/12".parse().unwrap(),
-            pods: "10.4.0.0/22".parse().unwrap(),
+            pods: "127.4.0.0/22".parse().unwrap(),
             api: Ipv4Addr::new(10, 96, 0, 1),
         };
         let (_sender, services) = watch::channel(Arc::default());
@@ -180,11 +183,33 @@ mod tests {
         tokio::spawn(Server::new(zone, services).run(bound));
         let mut request = Message::query();
         request.add_query(Query::query(Name::from_ascii("kubernetes.default.svc.cluster.local.").unwrap(), RecordType::A));
-        let bytes = request.to_vec().unwrap();
-        let by_udp = upstream::ask(&[udp], &bytes, true).await.unwrap();
-        let by_tcp = upstream::ask(&[tcp], &bytes, false).await.unwrap();
+        (udp, tcp, request.to_vec().unwrap())
+    }
+
+    #[tokio::test]
+    async fn udp_and_tcp_say_the_same() {
+        let (udp, tcp, question) = serve().await;
+        let by_udp = upstream::ask(&[udp], &question, true).await.unwrap();
+        let by_tcp = upstream::ask(&[tcp], &question, false).await.unwrap();
         assert_eq!(by_udp, by_tcp);
         let response = Message::from_vec(&by_udp).unwrap();
         assert_eq!(response.answers[0].data.to_string(), "10.96.0.1");
+    }
+
+    #[tokio::test]
+    async fn one_pod_does_not_get_all_connections() {
+        let (_, tcp, question) = serve().await;
+        let answered = async |pod: u8| {
+            let socket = tokio::net::TcpSocket::new_v4()?;
+            socket.bind(([127, 4, 0, pod], 0).into())?;
+            let mut stream = socket.connect(tcp).await?;
+            stream.write_all(&[&[0, question.len() as u8], question.as_slice()].concat()).await?;
+            stream.read_u16().await.map(|_| stream)
+        };
+        let mut held = Vec::new();
+        for _ in 0..DNS_CONNECTIONS_OF_A_POD {
+            held.push(answered(2).await.unwrap());
+        }
+        assert!(answered(2).await.is_err() && answered(3).await.is_ok());
     }
 }

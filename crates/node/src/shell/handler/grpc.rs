@@ -8,14 +8,14 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::{Bytes, BytesMut};
-use http_body_util::{BodyExt, Full};
+use http_body_util::{BodyExt, Full, Limited};
 use hyper::{HeaderMap, Request};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use percent_encoding::percent_decode;
 
 use super::http::Purpose;
 use super::{Answered, Failure, authority, tcp};
-use crate::limits::GRPC_CONNECT_RETRY;
+use crate::limits::{GRPC_CONNECT_RETRY, PROBE_BODY_BYTES};
 
 /// Length prefix of a gRPC message: a flag byte and four bytes of length.
 const PREFIX_BYTES: usize = 5;
@@ -50,7 +50,8 @@ pub async fn check(host: &str, port: u16, service: &str, connected: &AtomicBool)
     let stream = loop {
         match tcp::connect(host, port).await {
             Ok(stream) => break stream,
-            Err(_) => tokio::time::sleep(GRPC_CONNECT_RETRY).await,
+            Err(broken @ Failure::Broken(_)) => return Err(broken),
+            Err(Failure::Answered(_)) => tokio::time::sleep(GRPC_CONNECT_RETRY).await,
         }
     };
     connected.store(true, Ordering::Relaxed);
@@ -67,7 +68,7 @@ pub async fn check(host: &str, port: u16, service: &str, connected: &AtomicBool)
         .map_err(|error| Failure::Broken(error.to_string()))?;
     let response = sender.send_request(request).await.map_err(|error| answered(&error))?;
     let headers = response.headers().clone();
-    let collected = response.into_body().collect().await.map_err(|error| answered(&error))?;
+    let collected = Limited::new(response.into_body(), PROBE_BODY_BYTES).collect().await.map_err(|error| answered(&error))?;
     // An answer without a message has its status among the headers.
     let ended = collected.trailers().and_then(outcome).or_else(|| outcome(&headers));
     match ended {
@@ -131,9 +132,26 @@ fn status(framed: &[u8]) -> Option<u64> {
 
 #[cfg(test)]
 mod tests {
+    #![allow(clippy::unwrap_used)]
     use hyper::header::{HeaderName, HeaderValue};
 
     use super::*;
+
+    #[tokio::test]
+    async fn an_answer_without_end_is_not_read() {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let port = listener.local_addr().unwrap().port();
+        tokio::spawn(async move {
+            let endless = hyper::service::service_fn(|_| async {
+                let frames = futures::stream::repeat_with(|| Ok::<_, std::io::Error>(hyper::body::Frame::data(Bytes::from(vec![0; 1024]))));
+                Ok::<_, std::io::Error>(hyper::Response::new(http_body_util::StreamBody::new(frames)))
+            });
+            let stream = TokioIo::new(listener.accept().await.unwrap().0);
+            hyper::server::conn::http2::Builder::new(TokioExecutor::new()).serve_connection(stream, endless).await
+        });
+        let answered = check("127.0.0.1", port, "", &AtomicBool::new(false)).await;
+        assert!(matches!(&answered, Err(Failure::Answered(why)) if why.contains("length limit")), "{answered:?}");
+    }
 
     #[test]
     fn outcomes() {

@@ -106,7 +106,10 @@ async fn request(place: &Place, action: &HTTPGetAction, purpose: Purpose) -> Res
     let answered = |error: &dyn std::fmt::Display| Failure::Answered(format!("Get {url:?}: {error}"));
     let exchanged = |error: hyper::Error| if error.is_incomplete_message() { answered(&"EOF") } else { answered(&error) };
     let request = build(place, action, purpose).map_err(|error| Failure::Broken(format!("Get {url:?}: {error}")))?;
-    let stream = tcp::connect(&place.host, place.port).await.map_err(|failure| answered(&failure.text()))?;
+    let stream = tcp::connect(&place.host, place.port).await.map_err(|failure| match failure {
+        Failure::Answered(text) => answered(&text),
+        broken => broken,
+    })?;
     if !place.tls {
         return exchange(stream, request).await.map_err(exchanged);
     }
@@ -122,17 +125,18 @@ fn build(place: &Place, action: &HTTPGetAction, purpose: Purpose) -> Result<Requ
     headers.insert(HOST, HeaderValue::try_from(authority(&place.host, place.port))?);
     headers.insert(USER_AGENT, HeaderValue::try_from(purpose.agent())?);
     headers.insert(ACCEPT, HeaderValue::from_static("*/*"));
-    let mut own: Vec<HeaderName> = Vec::new();
+    let mut own = std::collections::HashSet::new();
     for header in action.http_headers.iter().flatten() {
         let (name, value) = (HeaderName::try_from(header.name.as_str())?, HeaderValue::try_from(header.value.as_str())?);
         // The Pod's headers go before ours, and may repeat.
         if own.contains(&name) {
-            headers.append(name, value);
+            headers.try_append(name, value)?;
         } else if value.is_empty() && (name == USER_AGENT || name == ACCEPT) {
             headers.remove(&name);
         } else {
-            headers.insert(name.clone(), value);
-            own.push(name);
+            // `insert` panics when there are too many.
+            headers.try_insert(name.clone(), value)?;
+            own.insert(name);
         }
     }
     Ok(request)

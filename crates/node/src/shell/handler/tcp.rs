@@ -12,7 +12,12 @@ use super::{Answered, Failure, authority};
 /// Connects.
 pub async fn connect(host: &str, port: u16) -> Result<TcpStream, Failure> {
     let authority = authority(host, port);
-    pod_side::connect(&authority).await.map_err(|error| Failure::Answered(format!("dial tcp {authority}: {}", reason(&error))))
+    pod_side::connect(&authority).await.map_err(|error| {
+        let text = format!("dial tcp {authority}: {}", reason(&error));
+        // What the agent has run out of says nothing of the container.
+        let own = matches!(error.raw_os_error(), Some(libc::EMFILE | libc::ENFILE | libc::ENOMEM | libc::ENOBUFS));
+        if own { Failure::Broken(text) } else { Failure::Answered(text) }
+    })
 }
 
 /// As Kubernetes' own probes say it: scripts look for `connect: connection refused`.

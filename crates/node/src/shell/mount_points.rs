@@ -1,0 +1,100 @@
+//! Places for volumes that are mounted within a volume from the API: that is read-only, so no runtime can make them.
+//!
+//! In: the mounts of one container, with their sources prepared. Out: empty directories and files. Never: anything in a volume that a
+//! container can write to, where a link might lead anywhere.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::io;
+use std::os::fd::{AsRawFd, FromRawFd};
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::{Component, Path};
+
+use nix::fcntl::{OFlag, OpenHow, ResolveFlag, openat2};
+use piecework_runtime::Mount;
+
+use super::atomic_files::make_directory;
+
+/// `files`: where the Pod's volumes from the API are.
+pub fn make(mounts: &[Mount], files: &Path) -> io::Result<()> {
+    // No runtime mounts at a longer path, and each of its parts would be compared with it.
+    let possible = mounts.iter().filter(|mount| mount.target.len() < libc::PATH_MAX as usize);
+    let by_target: BTreeMap<&Path, &Mount> = possible.map(|mount| (Path::new(&mount.target), mount)).collect();
+    for (target, inner) in &by_target {
+        let Some((above, outer)) = target.ancestors().skip(1).find_map(|above| by_target.get_key_value(above)) else { continue };
+        let Ok(way) = target.strip_prefix(above) else { continue };
+        let from_api = outer.of_pod && outer.source.starts_with(files) && outer.sub_path.is_none();
+        if from_api && way.components().all(|part| matches!(part, Component::Normal(_))) {
+            make_place(&outer.source, way, inner)?;
+        }
+    }
+    Ok(())
+}
+
+fn make_place(volume: &Path, way: &Path, inner: &Mount) -> io::Result<()> {
+    let (mut place, end) = (volume.to_owned(), volume.join(way));
+    for part in way {
+        place.push(part);
+        match fs::symlink_metadata(&place) {
+            Ok(found) if found.is_dir() => {}
+            // Behind a link is one version of the volume's files: what were mounted there would go with it.
+            Ok(_) => break,
+            Err(_) if place == end && is_file(inner) => fs::write(&place, "")?,
+            Err(_) => make_directory(&place, None)?,
+        }
+    }
+    Ok(())
+}
+
+/// A part that is not there yet becomes a directory. Containers may have put links into the volume, which must not tell of the machine.
+fn is_file(mount: &Mount) -> bool {
+    let Some(part) = &mount.sub_path else { return !mount.source.is_dir() };
+    let how = OpenHow::new().flags(OFlag::O_PATH | OFlag::O_CLOEXEC).resolve(ResolveFlag::RESOLVE_BENEATH);
+    let Ok(volume) = fs::OpenOptions::new().read(true).custom_flags(libc::O_PATH).open(&mount.source) else { return false };
+    // SAFETY: openat2 has just returned this descriptor, nobody else owns it.
+    let found = openat2(volume.as_raw_fd(), part.as_str(), how).map(|found| unsafe { fs::File::from_raw_fd(found) });
+    found.is_ok_and(|found| found.metadata().is_ok_and(|found| !found.is_dir()))
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+    use crate::resolve::volumes::File;
+    use crate::shell::atomic_files;
+
+    #[test]
+    fn places_are_made_in_volumes_from_the_api_and_outlast_their_renewal() {
+        let top = tempfile::tempdir().unwrap();
+        let (files, scratch) = (top.path().join("files"), top.path().join("scratch"));
+        let (config, secret) = (files.join("config"), files.join("secret"));
+        let write = |volume: &Path, content: &str| {
+            atomic_files::write(volume, &[File { path: "key".into(), content: content.into(), mode: 0o644, owner: None }], None).unwrap();
+        };
+        write(&config, "1");
+        write(&secret, "1");
+        fs::create_dir(&scratch).unwrap();
+        std::os::unix::fs::symlink("/etc/passwd", scratch.join("link")).unwrap();
+        let mount = |source: &Path, target: &str, sub_path: Option<&str>| Mount {
+            source: source.into(),
+            target: target.into(),
+            sub_path: sub_path.map(str::to_owned),
+            of_pod: true,
+            ..Mount::default()
+        };
+        let mounts = [
+            mount(&scratch, "/app/cache/deep", None),
+            mount(&config, "/app", None),
+            mount(&scratch, "/app/spy", Some("link")),
+            mount(&secret, "/app/password", Some("key")),
+            mount(&secret, "/app/key", Some("key")),
+            mount(&secret, "/app/cache/deep/tls", None),
+            mount(&secret, "/app/../out", None),
+        ];
+        make(&mounts, &files).unwrap();
+        assert_eq!(fs::read_to_string(config.join("key")).unwrap(), "1");
+        write(&config, "2");
+        assert!(config.join("cache/deep").is_dir() && config.join("password").is_file() && config.join("spy").is_dir());
+        assert!(!scratch.join("tls").exists() && !files.join("out").exists());
+    }
+}
