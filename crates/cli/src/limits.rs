@@ -24,7 +24,7 @@ pub const LOG_LINES_PER_TURN: usize = 64;
 pub const MAX_LOG_LINE_BYTES: usize = 64 << 10;
 /// Last lines of a failed Pod that `run` repeats on stderr.
 pub const FAILED_POD_LINES: usize = 20;
-/// How long `run` goes on reading logs after its Jobs have ended.
+/// How long `run` waits for the next line of a log after its Jobs have ended.
 pub const LOG_DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
 /// How often `run` asks again for a log that the server could not give yet.
 pub const LOG_ATTEMPTS: u32 = 5;
@@ -34,3 +34,7 @@ pub const LOG_RETRY_PAUSE: Duration = Duration::from_millis(200);
 pub const INTERRUPT_TIMEOUT: Duration = Duration::from_secs(300);
 /// Parallel log streams of one `logs -f` or `run`.
 pub const MAX_LOG_STREAMS: usize = 64;
+/// Pods that a second interrupt deletes at the same time.
+pub const DELETIONS_AT_ONCE: usize = 32;
+/// How long an interrupt waits for the answer to the creation of a Job.
+pub const INTERRUPTED_CREATION_TIMEOUT: Duration = Duration::from_secs(5);

@@ -78,16 +78,19 @@ fn parse_json(text: &str) -> Result<Vec<Value>, String> {
 }
 
 fn parse_yaml(text: &str) -> Result<Vec<Value>, String> {
+    let read = |document: &str| {
+        // As kubectl reads it: `0644` is octal, `1e3` an integer, and of a key that comes twice the last one counts.
+        let options = serde_saphyr::options! { duplicate_keys: serde_saphyr::DuplicateKeyPolicy::LastWins, legacy_octal_numbers: true };
+        serde_saphyr::from_str_with_options::<piecework_json::Value>(document, options).map_err(|error| error.to_string())
+    };
     let mut documents = Vec::new();
-    for document in split_documents(text) {
+    for (lines_before, document) in split_documents(text) {
         let meaningful = document.lines().any(|line| !line.trim().is_empty() && !line.trim_start().starts_with('#'));
         if !meaningful {
             continue;
         }
-        // As kubectl reads it: `0644` is octal, `1e3` an integer, and of a key that comes twice the last one counts.
-        let options = serde_saphyr::options! { duplicate_keys: serde_saphyr::DuplicateKeyPolicy::LastWins, legacy_octal_numbers: true };
-        let mut value: piecework_json::Value = serde_saphyr::from_str_with_options(&document, options).map_err(|e| {
-            let text = e.to_string();
+        // Once more in its place, so that the error names the line of the file.
+        let mut value = read(&document).or_else(|_| read(&("\n".repeat(lines_before) + &document))).map_err(|text| {
             let first = text.lines().next().unwrap_or_default();
             format!("not valid YAML: {}", first.strip_prefix("error: ").unwrap_or(first))
         })?;
@@ -97,10 +100,10 @@ fn parse_yaml(text: &str) -> Result<Vec<Value>, String> {
     Ok(documents)
 }
 
-/// Splits at lines that are `---`; inside block scalars such a line would be indented. Each document keeps the number of
-/// lines before it as empty lines, so that errors name the line of the file.
-fn split_documents(text: &str) -> Vec<String> {
-    let mut documents = vec![String::new()];
+/// Splits at lines that are `---`; inside block scalars such a line would be indented. Out: each document with the number of
+/// lines before it.
+fn split_documents(text: &str) -> Vec<(usize, String)> {
+    let mut documents = vec![(0, String::new())];
     let mut started = false;
     for (number, line) in text.lines().enumerate() {
         let separator = line == "---" || line.starts_with("--- ") || line.starts_with("---\t");
@@ -114,11 +117,11 @@ fn split_documents(text: &str) -> Vec<String> {
             (false, false) => line,
         };
         if separator || line == "..." {
-            documents.push("\n".repeat(number));
+            documents.push((number, String::new()));
             started = false;
         }
         started |= !kept.trim().is_empty();
-        if let Some(document) = documents.last_mut() {
+        if let Some((_, document)) = documents.last_mut() {
             document.push_str(kept);
             document.push('\n');
         }

@@ -1,7 +1,8 @@
 //! Client-side apply: what was applied last, what is wanted now and what the server has -> a merge patch.
 //!
 //! In: three objects. Out: an RFC 7396 patch from the live object to the wanted state. Never: I/O; drops what others added and we never
-//! owned. Lists of named things (containers, env, volumes …) are merged by key (spec/api.md 6.9); all other lists are replaced.
+//! owned. Lists of named things (containers, env, volumes …) are merged by key (spec/api.md 6.9); finalizers as a set; all other
+//! lists are replaced.
 
 use serde_json::{Map, Value};
 
@@ -65,7 +66,9 @@ fn merge(last: &Value, wanted: &Value, live: &Value) -> Value {
     let last = last.as_object().unwrap_or(&empty);
     let mut result = live.clone();
     for key in last.keys().filter(|key| !wanted.contains_key(*key)) {
-        result.remove(key);
+        if let Some(Value::Array(now)) = result.remove(key).filter(|_| key == "finalizers") {
+            result.insert(key.clone(), merge_set(&last[key], &[], &now));
+        }
     }
     for (key, value) in wanted {
         // An explicit null asks for the server's own value.
@@ -76,6 +79,7 @@ fn merge(last: &Value, wanted: &Value, live: &Value) -> Value {
         let before = last.get(key).unwrap_or(&Value::Null);
         let merged = match (value, live.get(key)) {
             (_, None) => without_nulls(value),
+            (Value::Array(value), Some(Value::Array(now))) if key == "finalizers" => merge_set(before, value, now),
             (Value::Array(value), Some(Value::Array(now))) => match list_key(key, value, now) {
                 Some(list_key) => merge_list(list_key, before, value, now),
                 None => without_nulls(&Value::Array(value.clone())),
@@ -119,6 +123,12 @@ fn merge_list(key: &str, last: &Value, wanted: &[Value], live: &[Value]) -> Valu
     }
     result.extend(live.iter().filter(|item| find(wanted, item).is_none() && find(last, item).is_none()).cloned());
     Value::Array(result)
+}
+
+/// The live elements but those that only `last` said, then the new ones.
+fn merge_set(last: &Value, wanted: &[Value], live: &[Value]) -> Value {
+    let stays = |item: &&Value| wanted.contains(item) || !last.as_array().is_some_and(|last| last.contains(item));
+    live.iter().filter(stays).chain(wanted.iter().filter(|item| !live.contains(item))).cloned().collect()
 }
 
 /// RFC 7396: the patch that makes `from` into `to`.
@@ -239,5 +249,13 @@ mod tests {
             apply_patch(&mut result, &patch(&last, &wanted, &live));
             prop_assert_eq!(patch(&wanted, &wanted, &result), json!({}));
         }
+    }
+
+    #[test]
+    fn finalizers_of_others_stay() {
+        let with = |names: &[&str]| serde_json::json!({"finalizers": names});
+        assert_eq!(patch(&with(&["a"]), &with(&["a"]), &with(&["a", "other"])), serde_json::json!({}));
+        assert_eq!(patch(&with(&["a"]), &with(&["b"]), &with(&["a", "other"])), with(&["other", "b"]));
+        assert_eq!(patch(&with(&["a"]), &serde_json::json!({}), &with(&["a", "other"])), with(&["other"]));
     }
 }

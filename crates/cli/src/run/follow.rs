@@ -210,6 +210,9 @@ impl Follower {
     }
 
     fn pod(&mut self, at: usize, pod: &Value, progress: &Progress) {
+        if !self.jobs[at].created.owns(pod) {
+            return;
+        }
         let text = |field: &str| pod["metadata"][field].as_str().unwrap_or_default().to_string();
         let (uid, name) = (text("uid"), text("name"));
         self.pods.insert(uid.clone());
@@ -240,9 +243,12 @@ impl Follower {
                 pods.iter().for_each(|pod| self.pod(at, pod, progress));
             }
         }
-        let deadline = tokio::time::Instant::now() + LOG_DRAIN_TIMEOUT;
+        // Only silence counts: however slowly the output is read, it is whole. But Pods of a deleted Job may have been left running.
+        let deleted = self.jobs.iter().any(|job| matches!(job.outcome, Some(Outcome::Deleted)));
+        let begun = tokio::time::Instant::now();
         while !self.logs.is_idle() {
-            match tokio::time::timeout_at(deadline, self.logs.next()).await {
+            let since = if deleted { begun } else { tokio::time::Instant::now() };
+            match tokio::time::timeout_at(since + LOG_DRAIN_TIMEOUT, self.logs.next()).await {
                 Ok(item) => self.item(item, progress)?,
                 Err(_) => {
                     progress.note(&format!("some logs did not end within {} s after their Job", LOG_DRAIN_TIMEOUT.as_secs()));

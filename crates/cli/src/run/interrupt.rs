@@ -11,9 +11,9 @@ use super::{
 use crate::{
     Context,
     failure::Failure,
-    limits::INTERRUPT_TIMEOUT,
+    limits::{DELETIONS_AT_ONCE, INTERRUPT_TIMEOUT},
     verbs::delete::gone,
-    watching::{Change, follow},
+    watching::{Change, follow, list},
 };
 use futures::{Stream, StreamExt};
 use serde_json::json;
@@ -84,7 +84,12 @@ async fn remove(context: &Context, jobs: &[Created]) -> Result<(), Failure> {
 /// Without time to end in order. What fails here ends by itself a little later.
 async fn end_now(context: &Context, jobs: &[Created]) {
     for job in jobs {
-        let _ = context.server.delete(&job.pods, &json!({"apiVersion": "v1", "kind": "DeleteOptions", "gracePeriodSeconds": 0})).await;
+        let Ok((pods, _)) = list(&context.server, &job.pods).await else { continue };
+        let end = async |pod: &serde_json::Value| {
+            let path = format!("/api/v1/namespaces/{}/pods/{}", job.object.namespace, pod["metadata"]["name"].as_str().unwrap_or_default());
+            let _ = context.server.delete(&path, &json!({"apiVersion": "v1", "kind": "DeleteOptions", "gracePeriodSeconds": 0})).await;
+        };
+        futures::stream::iter(pods.iter().filter(|pod| job.owns(pod))).for_each_concurrent(DELETIONS_AT_ONCE, end).await;
     }
 }
 
@@ -94,11 +99,11 @@ async fn pods_gone(context: &Context, job: &Created) -> Result<(), Failure> {
     while let Some(change) = changes.next().await {
         let uid = |pod: &serde_json::Value| pod["metadata"]["uid"].as_str().unwrap_or_default().to_string();
         match change? {
-            Change::Listed(pods) => left = pods.iter().map(uid).collect(),
-            Change::Changed(pod) => {
+            Change::Listed(pods) => left = pods.iter().filter(|pod| job.owns(pod)).map(uid).collect(),
+            Change::Changed(pod) if job.owns(&pod) => {
                 left.insert(uid(&pod));
             }
-            Change::Deleted(pod) => {
+            Change::Changed(pod) | Change::Deleted(pod) => {
                 left.remove(&uid(&pod));
             }
         }

@@ -42,6 +42,8 @@ pub struct Logs {
     sender: mpsc::Sender<Item>,
     receiver: mpsc::Receiver<Item>,
     last_lines: BTreeMap<(String, String), VecDeque<Vec<u8>>>,
+    /// Pods and containers whose last lines nobody will ask for.
+    never_failed: BTreeSet<(String, String)>,
 }
 
 impl Logs {
@@ -56,6 +58,7 @@ impl Logs {
             sender,
             receiver,
             last_lines: BTreeMap::new(),
+            never_failed: BTreeSet::new(),
         }
     }
 
@@ -70,6 +73,11 @@ impl Logs {
             }
             if container.started {
                 self.begin(&uid, &namespace, &name, &container.name, container.attempt, false);
+            }
+            if container.never_failed {
+                let key = (name.clone(), container.name);
+                self.last_lines.remove(&key);
+                self.never_failed.insert(key);
             }
         }
     }
@@ -97,15 +105,18 @@ impl Logs {
         // We hold a sender ourselves, so the queue never ends.
         let Some(item) = self.receiver.recv().await else { return std::future::pending().await };
         match &item {
-            Item::Ended => self.running = self.running.saturating_sub(1),
-            Item::Line { pod, container, text } => {
+            Item::Ended => {
+                self.running = self.running.saturating_sub(1);
+                while self.readers.try_join_next().is_some() {}
+            }
+            Item::Line { pod, container, text } if !self.never_failed.contains(&(pod.clone(), container.clone())) => {
                 let lines = self.last_lines.entry((pod.clone(), container.clone())).or_default();
                 if lines.len() == FAILED_POD_LINES {
                     lines.pop_front();
                 }
                 lines.push_back(text.clone());
             }
-            Item::Broken(_) => {}
+            Item::Line { .. } | Item::Broken(_) => {}
         }
         item
     }

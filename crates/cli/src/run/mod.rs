@@ -47,12 +47,7 @@ pub async fn run_in(context: &Context, request: Request, interrupts: impl Stream
     let mut interrupts = pin!(interrupts.chain(stream::pending()));
     let mut progress = Progress::new(&context.terminal);
     let mut jobs = Vec::new();
-    let submitted = tokio::select! {
-        biased;
-        _ = interrupts.next() => None,
-        result = submit::submit(context, &request, &mut jobs, &progress) => Some(result),
-    };
-    match submitted {
+    match submit::submit(context, &request, &mut jobs, &progress, interrupts.next()).await.transpose() {
         None => return interrupt::stop(context, &jobs, None, interrupts, &mut progress).await,
         Some(Ok(())) => {}
         Some(Err(refusal)) => {

@@ -55,6 +55,8 @@ pub struct ContainerView {
     pub waiting: Option<(String, String)>,
     /// How the last ended run failed: exit code, and reason with message.
     pub failed: Option<(i64, String)>,
+    /// Its only run has ended well.
+    pub never_failed: bool,
 }
 
 /// Init containers first.
@@ -71,10 +73,11 @@ pub fn containers(pod: &Value) -> Vec<ContainerView> {
             let failed = ended["exitCode"].as_i64().filter(|code| *code != 0).map(|code| (code, why));
             let waiting = &state["waiting"];
             let attempt = status["restartCount"].as_i64().unwrap_or(0);
-            let between_runs = waiting.is_object() && last.is_object();
+            // The count rises when the next run starts. While that waits for its hook, it has risen and the id is another.
+            let between_runs = waiting.is_object() && last.is_object() && last["containerID"] == status["containerID"];
             ContainerView {
                 name: text(&status["name"]),
-                attempt: if between_runs { attempt.max(1) } else { attempt },
+                attempt: attempt + i64::from(between_runs),
                 started: state["running"].is_object() || state["terminated"].is_object(),
                 has_previous: last.is_object(),
                 waiting: waiting
@@ -82,6 +85,7 @@ pub fn containers(pod: &Value) -> Vec<ContainerView> {
                     .then(|| (text(&waiting["reason"]), text(&waiting["message"])))
                     .filter(|(reason, _)| !reason.is_empty()),
                 failed,
+                never_failed: attempt == 0 && state["terminated"]["exitCode"] == 0,
             }
         })
         .collect()

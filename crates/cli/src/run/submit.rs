@@ -6,6 +6,7 @@ use super::{FAILED, REFUSED, Request, progress::Progress};
 use crate::{
     Context,
     failure::Failure,
+    limits::INTERRUPTED_CREATION_TIMEOUT,
     manifest,
     options::Scope,
     resources::{Resource, Resources},
@@ -17,7 +18,7 @@ use crate::{
     },
 };
 use serde_json::{Value, json};
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, pin::pin};
 use tokio::sync::oneshot;
 
 /// A Job that this run made.
@@ -31,6 +32,13 @@ pub struct Created {
     pub refusals: String,
     /// As it was answered.
     pub job: Value,
+}
+
+impl Created {
+    /// With `manualSelector`, Pods of others may have the same labels.
+    pub fn owns(&self, pod: &Value) -> bool {
+        pod["metadata"]["ownerReferences"].as_array().into_iter().flatten().any(|owner| owner["uid"] == *self.uid)
+    }
 }
 
 /// Why nothing runs.
@@ -57,8 +65,39 @@ impl From<Failure> for Refusal {
     }
 }
 
-/// Jobs are added to `jobs` as soon as they exist, so that an interrupted submission can be undone.
-pub async fn submit(context: &Context, request: &Request, jobs: &mut Vec<Created>, progress: &Progress) -> Result<(), Refusal> {
+/// Jobs are added to `jobs` as soon as they exist, so that an interrupted submission can be undone. None: it was interrupted.
+pub async fn submit(
+    context: &Context,
+    request: &Request,
+    jobs: &mut Vec<Created>,
+    progress: &Progress,
+    interrupt: impl Future,
+) -> Result<Option<()>, Refusal> {
+    let mut interrupt = pin!(interrupt);
+    let (resources, wanted) = tokio::select! {
+        biased;
+        _ = &mut interrupt => return Ok(None),
+        prepared = prepare(context, request, progress) => prepared?,
+    };
+    let pods = resources.find("pods")?.clone();
+    for object in wanted {
+        let resource = resources.of_object(&object)?.clone();
+        let mut creating = pin!(create(context, &resource, &pods, object, &request.namespace, jobs, progress));
+        tokio::select! {
+            biased;
+            created = &mut creating => created?,
+            _ = &mut interrupt => {
+                // The server may make it all the same, and only its answer says what is to be deleted.
+                let _ = tokio::time::timeout(INTERRUPTED_CREATION_TIMEOUT, creating).await;
+                return Ok(None);
+            }
+        }
+    }
+    Ok(Some(()))
+}
+
+/// Applies all but the Jobs. Out: these.
+async fn prepare(context: &Context, request: &Request, progress: &Progress) -> Result<(Resources, Vec<Value>), Refusal> {
     let objects = read(&request.file).await?;
     let is_job = |object: &Value| object["kind"] == "Job" && object["apiVersion"].as_str().is_some_and(|v| v.starts_with("batch/"));
     if !objects.iter().any(is_job) {
@@ -78,12 +117,7 @@ pub async fn submit(context: &Context, request: &Request, jobs: &mut Vec<Created
         let name = stored["metadata"]["name"].as_str().unwrap_or_default();
         progress.note(&format!("{}/{name} {}", resource.full_singular(), format!("{outcome:?}").to_lowercase()));
     }
-    let pods = resources.find("pods")?.clone();
-    for object in wanted {
-        let resource = resources.of_object(&object)?.clone();
-        create(context, &resource, &pods, object, &request.namespace, jobs, progress).await?;
-    }
-    Ok(())
+    Ok((resources, wanted))
 }
 
 /// A manifest from a pipe or a keyboard may come late, or never, and an interrupt does not wait for it.

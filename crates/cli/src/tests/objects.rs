@@ -152,6 +152,9 @@ async fn delete_by_name_file_and_label() {
         }
         assert_eq!(house.ok("get jobs -o name").await, "", "{line}");
     }
+    house.ok(&format!("apply -f {pi}")).await;
+    house.run(&format!("delete -f {pi} -l tier=test")).await;
+    assert_eq!(house.ok(&format!("delete -f {pi} -l tier!=test")).await, "job.batch \"pi\" deleted\n");
     let done = house.run("delete job pi").await;
     assert_eq!((done.code, done.err.as_str()), (1, "Error from server (NotFound): jobs.batch \"pi\" not found\n"));
     house.ok("delete job pi --ignore-not-found").await;

@@ -37,6 +37,11 @@ async fn a_job_that_completes() {
     let house = House::new().await;
     let controller = async {
         let job = job(&house).await;
+        // Somebody else's, with the same labels.
+        let mut other = job.clone();
+        other["metadata"]["uid"] = json!("other");
+        house.make_pod(&other, "foreign").await;
+        house.set_pod("foreign", "Succeeded", ended(0)).await;
         house.make_pod(&job, "pi-1").await;
         house.set_pod("pi-1", "Running", json!({"running": {"startedAt": "2026-01-01T00:00:00Z"}})).await;
         house.set_pod("pi-1", "Succeeded", ended(0)).await;

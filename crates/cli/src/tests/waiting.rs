@@ -59,9 +59,15 @@ async fn delete_returns_when_the_object_is_gone() {
 
 #[tokio::test]
 async fn get_watches() {
+    for line in ["get jobs -w", "get job pi -w"] {
+        shows_each_state_once(line).await;
+    }
+}
+
+async fn shows_each_state_once(line: &str) {
     let house = House::new().await;
     house.ok(&format!("apply -f {}", house.pi())).await;
-    let watching = house.run("get jobs -w");
+    let watching = house.run(line);
     tokio::pin!(watching);
     let mut seen = String::new();
     let mut changed = false;
@@ -82,7 +88,7 @@ async fn get_watches() {
     })
     .await;
     assert!(finished.is_ok(), "{seen}");
-    assert_eq!(seen.matches("NAME").count(), 1, "{seen}");
+    assert_eq!((seen.matches("NAME").count(), seen.lines().count()), (1, 3), "{seen}");
 }
 
 #[tokio::test]

@@ -26,6 +26,13 @@ struct Wanted<'a> {
     names: Vec<String>,
 }
 
+/// What was shown before a watch.
+struct Since {
+    version: String,
+    /// Otherwise that of one object.
+    of_list: bool,
+}
+
 pub async fn get(context: &Context, options: GetOptions) -> Result<(), Failure> {
     let format = Format::parse(options.output.as_deref())?;
     let targets = target::parse(&options.targets)?;
@@ -106,7 +113,8 @@ async fn tables(context: &Context, options: &GetOptions, wanted: &[Wanted<'_>], 
             printed = true;
         }
         if options.watch && failures.is_empty() {
-            return watch_table(context, &watched(context, options, one), version, table, &style).await;
+            return watch_table(context, &watched(context, options, one), Since { version, of_list: one.names.is_empty() }, table, &style)
+                .await;
         }
     }
     if !printed && failures.is_empty() && !(options.ignore_not_found && wanted.iter().any(|w| !w.names.is_empty())) {
@@ -162,8 +170,8 @@ fn as_table(answer: Value, context: &Context) -> Value {
     }
 }
 
-async fn watch_table(context: &Context, path: &str, version: String, mut table: Table, style: &Style) -> Result<(), Failure> {
-    watch(context, path, version, TABLE, async |object| {
+async fn watch_table(context: &Context, path: &str, since: Since, mut table: Table, style: &Style) -> Result<(), Failure> {
+    watch(context, path, since, TABLE, async |object| {
         table.add(&as_table(object, context), style);
         context.terminal.write(table.print().as_bytes())
     })
@@ -174,23 +182,30 @@ async fn watch_table(context: &Context, path: &str, version: String, mut table: 
 async fn watch(
     context: &Context,
     path: &str,
-    mut version: String,
+    since: Since,
     accept: &str,
     mut show: impl AsyncFnMut(Value) -> Result<(), Failure>,
 ) -> Result<(), Failure> {
+    let shown = since.version;
+    // The version of an object may be older than all history. Without one a watch begins with the object as it is.
+    let mut version = if since.of_list { shown.clone() } else { String::new() };
     loop {
-        let path = with_query(path, &[("watch", "true"), ("resourceVersion", &version)]);
+        let path = with_query(path, &[("watch", "true"), ("allowWatchBookmarks", "true"), ("resourceVersion", &version)]);
         let mut events = context.server.watch(&path, accept).await?;
         let mut fruitful = false;
         while let Some(event) = events.next().await {
             fruitful = true;
-            let (Event::Added(object) | Event::Modified(object) | Event::Deleted(object) | Event::Bookmark(object)) = event?;
+            let event = event?;
+            let is_change = !matches!(event, Event::Bookmark(_));
+            let (Event::Added(object) | Event::Modified(object) | Event::Deleted(object) | Event::Bookmark(object)) = event;
             let newest =
                 object["rows"][0]["object"]["metadata"]["resourceVersion"].as_str().or(object["metadata"]["resourceVersion"].as_str());
             if let Some(newest) = newest {
                 version = newest.to_string();
             }
-            show(object).await?;
+            if is_change && version != shown {
+                show(object).await?;
+            }
         }
         if !fruitful {
             tokio::time::sleep(RECONNECT_PAUSE).await;
@@ -243,7 +258,8 @@ async fn objects(context: &Context, options: &GetOptions, wanted: &[Wanted<'_>],
     if options.watch && failures.is_empty() {
         let resource = wanted[0].resource;
         let path = watched(context, options, &wanted[0]);
-        return watch(context, &path, version, JSON, async |object| show(context, format, resource, &object, true)).await;
+        let since = Since { version, of_list: wanted[0].names.is_empty() };
+        return watch(context, &path, since, JSON, async |object| show(context, format, resource, &object, true)).await;
     }
     Failure::all(failures)
 }

@@ -2,6 +2,8 @@
 //!
 //! In: targets, file names, selectors. Out: resource, namespace and name of each object. Never: a change on the server.
 
+use piecework_api::selector::LabelSelector;
+
 use crate::{
     Context,
     failure::Failure,
@@ -58,7 +60,12 @@ pub async fn select(context: &Context, resources: &Resources, scope: &Scope, sel
     let namespace = namespace(context, scope);
     if !selection.filenames.is_empty() {
         let mut selected = Vec::new();
+        let wanted = LabelSelector::parse(selection.selector.unwrap_or_default()).map_err(|why| Failure::usage(format!("-l: {why}")))?;
         for object in manifest::read_all(selection.filenames)? {
+            // As kubectl: by the labels in the manifest.
+            if !wanted.matches(piecework_json::Value::from(object["metadata"]["labels"].clone()).as_object()) {
+                continue;
+            }
             let resource = resources.of_object(&object)?.clone();
             let own = object["metadata"]["namespace"].as_str().filter(|n| !n.is_empty());
             check_namespace(scope, own)?;
