@@ -15,6 +15,7 @@ mod ephemeral;
 mod house;
 mod image;
 mod kubeconfig;
+mod log_queue;
 mod memory_limit;
 mod node_options;
 mod plan;
@@ -27,10 +28,16 @@ mod token;
 mod verbs;
 mod without_root;
 
-use std::{io::IsTerminal, process::ExitCode, time::Duration};
+use std::{
+    io::{IsTerminal, Write},
+    process::ExitCode,
+    time::Duration,
+};
 
 use clap::Parser;
 use piecework_causes::with_causes;
+
+use crate::{arguments::Command, log_queue::LogQueue};
 
 /// How long work that blocks may go on when everything else has ended.
 const LAST_WORK_TIMEOUT: Duration = Duration::from_secs(10);
@@ -66,7 +73,12 @@ fn main() -> ExitCode {
             return ExitCode::from(code);
         }
     };
-    init_tracing(arguments.verbose);
+    let mut log = LogQueue::default();
+    init_tracing(arguments.verbose, log.clone());
+    if matches!(arguments.command, Command::Server(_) | Command::Agent(_) | Command::Run(_)) {
+        // What is made for containers, their users must be able to read. What is private is made so by name.
+        nix::sys::stat::umask(nix::sys::stat::Mode::from_bits_truncate(0o022));
+    }
     // Also before any thread exists: the kernel moves a process with one thread only.
     let stay = match without_root::enter(&mut arguments.command) {
         Ok(stay) => stay,
@@ -75,6 +87,9 @@ fn main() -> ExitCode {
             return ExitCode::FAILURE;
         }
     };
+    if matches!(arguments.command, Command::Server(_) | Command::Agent(_) | Command::Controllers(_)) {
+        log.start(std::io::stderr());
+    }
     let mut builder = tokio::runtime::Builder::new_multi_thread();
     let runtime = match blocking_threads::runtime(builder.on_thread_park(allocator::before_sleep).enable_all()) {
         Ok(runtime) => runtime,
@@ -84,7 +99,7 @@ fn main() -> ExitCode {
         }
     };
     let code = runtime.block_on(dispatch(arguments.command)).unwrap_or_else(|error| {
-        eprintln!("piecework: {}", with_causes(&*error));
+        let _ = log.write_all(format!("piecework: {}\n", with_causes(&*error)).as_bytes());
         ExitCode::FAILURE
     });
     // What still waits for a disk goes on at the next start.
@@ -94,11 +109,11 @@ fn main() -> ExitCode {
     {
         tracing::warn!(%error, "what keeps the containers' namespaces stays until the next start");
     }
+    log.finish();
     code
 }
 
-async fn dispatch(command: arguments::Command) -> anyhow::Result<ExitCode> {
-    use arguments::Command;
+async fn dispatch(command: Command) -> anyhow::Result<ExitCode> {
     match command {
         Command::Server(options) => server::main(options).await.map(|()| ExitCode::SUCCESS),
         Command::Agent(options) => agent::main(options).await.map(|()| ExitCode::SUCCESS),
@@ -114,7 +129,7 @@ async fn dispatch(command: arguments::Command) -> anyhow::Result<ExitCode> {
 }
 
 /// Logs go to stderr; `RUST_LOG` overrides what `-v` chooses.
-fn init_tracing(verbose: u8) {
+fn init_tracing(verbose: u8, log: LogQueue) {
     let default = match verbose {
         // kube logs each failed request, which the verbs report themselves.
         0 => "warn,piecework=info,kube_client=off",
@@ -123,7 +138,7 @@ fn init_tracing(verbose: u8) {
     };
     let filter = tracing_subscriber::EnvFilter::try_from_default_env().unwrap_or_else(|_| tracing_subscriber::EnvFilter::new(default));
     let ansi = std::io::stderr().is_terminal();
-    let subscriber = tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr).with_ansi(ansi).with_target(false);
+    let subscriber = tracing_subscriber::fmt().with_env_filter(filter).with_writer(move || log.clone()).with_ansi(ansi).with_target(false);
     // Standard error may be a full disk, or a pipe that nobody reads any more: to tell that there would end the program.
     subscriber.log_internal_errors(false).init();
 }

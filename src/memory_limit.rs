@@ -32,7 +32,7 @@ pub fn of(given: Option<usize>) -> Option<MemoryLimit> {
 }
 
 fn read(path: &Path) -> String {
-    fs::read_to_string(path).unwrap_or_default()
+    String::from_utf8_lossy(&fs::read(path).unwrap_or_default()).into_owned()
 }
 
 /// Not the program's code: the kernel can read that again.
