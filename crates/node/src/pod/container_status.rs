@@ -89,7 +89,8 @@ pub fn container_status(spec: &ContainerSpec, known: Option<&Container>, around:
             let ended = terminated(&attempt.id, exit);
             // What ended with its Pod waits for nothing.
             let waits = around.stopping_since.is_none_or(|since| exit.finished_at <= since);
-            match restart_wait(spec, container, exit.exit_code, around).filter(|_| waits) {
+            let comes_back = || unforeseen_restart(container, exit.exit_code, waits, around).then(|| waiting_default(around.initializing));
+            match restart_wait(spec, container, around).filter(|_| waits).or_else(comes_back) {
                 Some(wait) => {
                     status.state = Some(if around.restart == Restart::Missed { lost() } else { wait });
                     status.last_state = Some(ended);
@@ -103,7 +104,7 @@ pub fn container_status(spec: &ContainerSpec, known: Option<&Container>, around:
 }
 
 /// The waiting state of a container that has ended and runs again later; None: it shows how it ended.
-fn restart_wait(spec: &ContainerSpec, container: &Container, code: i32, around: Surroundings<'_>) -> Option<ContainerState> {
+fn restart_wait(spec: &ContainerSpec, container: &Container, around: Surroundings<'_>) -> Option<ContainerState> {
     if around.restart == Restart::Dropped {
         return None;
     }
@@ -112,11 +113,21 @@ fn restart_wait(spec: &ContainerSpec, container: &Container, code: i32, around: 
         return Some(problem);
     }
     if delay_seconds == 0 {
-        // After a probe has ended it, its code may say that it is over for good. The API server would then take no other state any more.
-        return (!around.policy.restarts(code)).then(|| waiting_default(around.initializing));
+        return None;
     }
     let delay = elapsed::spell(delay_seconds.saturating_mul(1000));
     Some(waiting("CrashLoopBackOff", Some(format!("back-off {delay} restarting failed container={} pod={}", spec.name, around.pod))))
+}
+
+/// A probe has ended it, so it runs again although its code says that it is over for good. Its end must not become its state then,
+/// not even while the next attempt is being made: the API server would take no other state any more.
+fn unforeseen_restart(container: &Container, code: i32, waits: bool, around: Surroundings<'_>) -> bool {
+    !around.policy.restarts(code)
+        && match outcome::next(around.policy, Some(container)) {
+            Next::Live => true,
+            Next::Start { .. } => waits && around.restart != Restart::Dropped,
+            Next::Ended(_) => false,
+        }
 }
 
 fn waiting_first(spec: &ContainerSpec, known: Option<&Container>, around: Surroundings<'_>) -> ContainerState {

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use jiff::{SignedDuration, Timestamp};
-use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::api::core::v1::{Pod, PodStatus};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use piecework_runtime::{ContainerState, ContainerStatus, Exit, SandboxStatus};
 use proptest::prelude::*;
@@ -29,6 +29,18 @@ fn exit(code: i32, started_at: Option<Timestamp>, finished_at: Timestamp) -> Exi
         started_at,
         finished_at,
         termination_message: String::new(),
+    }
+}
+
+/// The API server refuses a status in which a container comes back from an end that its restart policy calls the last.
+fn ends_stay(pod: &Pod, new: &PodStatus) {
+    let policy = pod.spec.as_ref().unwrap().restart_policy.as_deref().unwrap();
+    let codes = |status: &PodStatus| -> Vec<Option<i32>> {
+        status.container_statuses.iter().flatten().map(|one| Some(one.state.as_ref()?.terminated.as_ref()?.exit_code)).collect()
+    };
+    for (before, after) in pod.status.iter().flat_map(codes).zip(codes(new)) {
+        let last = before.is_some_and(|code| policy == "Never" || (policy == "OnFailure" && code == 0));
+        assert!(!last || after.is_some(), "a container comes back from its last end: {:?} -> {new:?}", pod.status);
     }
 }
 
@@ -243,7 +255,8 @@ impl World {
                 assert!(self.polite.insert(id), "the polite signal is given once");
                 self.observed.apply(Observation::TerminateSent { container: container.clone(), attempt, at });
                 if works {
-                    self.end(&container, attempt, 143);
+                    // Some programs call that a good end.
+                    self.end(&container, attempt, if index.is_multiple_of(2) { 143 } else { 0 });
                 }
             }
             PodAction::Kill { container, attempt, .. } => {
@@ -252,6 +265,7 @@ impl World {
             }
             PodAction::UpdateStatus(status) => {
                 if let Some(pod) = self.pod.as_mut().filter(|_| works) {
+                    ends_stay(pod, &status);
                     pod.status = Some(*status.clone());
                     assert_eq!(status_patch(pod, &status), None, "a written status is not written again");
                     let phase = spec::phase(pod).to_owned();
@@ -397,13 +411,16 @@ proptest! {
         (containers, init, sidecars) in (1..4_usize, 0..3_usize, 0..3_usize),
         (hooks, probes) in any::<(bool, bool)>(),
         deadline in prop::option::of(1..2000_i64),
-        events in prop::collection::vec(event(), 0..120),
+        events in prop::collection::vec(event(), 0..240),
+        // Until this event nobody deletes the Pod: else few lives would last until a probe fails or a container runs again.
+        spared in 0..240_usize,
         forced in prop::bool::weighted(0.2),
     ) {
         let mut world = World::new(policy, Shape { containers, init, sidecars, hooks, probes }, deadline);
         world.act();
-        for event in events {
+        for (number, event) in events.into_iter().enumerate() {
             match event {
+                Event::Delete { .. } | Event::Gone if number < spared => {}
                 Event::Complete { index, works } => world.complete(index, works),
                 Event::End { index, code } => world.end_some(index, code),
                 Event::Delete { grace } => world.delete(grace),
