@@ -13,6 +13,9 @@ use piecework_store::{EmbeddedOptions, EmbeddedStore, EtcdOptions, EtcdStore, St
 use crate::house::process_identity;
 use options::{EtcdFlags, StoreChoice, StoreOptions};
 
+/// The history of a store in etcd lies in memory, and may take one in so many parts of `--memory-limit`.
+pub const HISTORY_PARTS: usize = 4;
+
 /// Which store a house has.
 #[derive(Clone)]
 pub enum StorePlan {
@@ -35,6 +38,14 @@ impl std::fmt::Debug for StorePlan {
 }
 
 impl StorePlan {
+    /// For a server that may hold so many bytes. History that fills them would stop creations, and no deletion would help.
+    pub fn within(mut self, memory: Option<usize>) -> Self {
+        if let (StorePlan::Etcd(options), Some(memory)) = (&mut self, memory) {
+            options.history_bytes = options.history_bytes.min(memory / HISTORY_PARTS);
+        }
+        self
+    }
+
     /// `state`: the directory of an embedded store's own.
     pub async fn open(self, state: &Path) -> anyhow::Result<Arc<dyn Store>> {
         let embedded = |synced| EmbeddedStore::open(&state.join("store"), EmbeddedOptions { synced, ..EmbeddedOptions::default() });

@@ -37,9 +37,9 @@ async fn copy_store(options: CopyOptions) -> anyhow::Result<()> {
     if matches!(&options.from, StorePlace::Embedded(directory) if !holds_store(directory)) {
         bail!("{} holds no store", options.from);
     }
-    let from = open(&options.from, &options.etcd, 0).await.with_context(|| format!("open {}", options.from))?;
+    let from = open(&options.from, &options.etcd, None).await.with_context(|| format!("open {}", options.from))?;
     let first = from.revision().await?;
-    let to = open(&options.to, &options.etcd, first).await.with_context(|| format!("open {}", options.to))?;
+    let to = open(&options.to, &options.etcd, Some(first)).await.with_context(|| format!("open {}", options.to))?;
     let copied = copy(&*from, &*to).await.with_context(|| format!("copy {} to {}", options.from, options.to))?;
     // The authority goes along: out of the files of a single server, or into those of one.
     for place in [&options.from, &options.to] {
@@ -56,13 +56,15 @@ async fn copy_store(options: CopyOptions) -> anyhow::Result<()> {
     Ok(())
 }
 
-async fn open(place: &StorePlace, flags: &EtcdFlags, first_revision: u64) -> anyhow::Result<Arc<dyn Store>> {
+/// `new_above`: the revision above which a store is made if there is none.
+async fn open(place: &StorePlace, flags: &EtcdFlags, new_above: Option<u64>) -> anyhow::Result<Arc<dyn Store>> {
+    let (make, first_revision) = (new_above.is_some(), new_above.unwrap_or(0));
     Ok(match place {
         StorePlace::Embedded(directory) => {
             let directory = data_directory::prepare(Some(directory.clone()))?;
             EmbeddedStore::open(&directory.join("store"), EmbeddedOptions { first_revision, ..EmbeddedOptions::default() })?
         }
-        StorePlace::Etcd(members) => EtcdStore::open(EtcdOptions { first_revision, ..etcd_options(members.clone(), flags)? }).await?,
+        StorePlace::Etcd(members) => EtcdStore::open(EtcdOptions { make, first_revision, ..etcd_options(members.clone(), flags)? }).await?,
     })
 }
 
@@ -98,18 +100,26 @@ fn backup(options: &BackupOptions) -> anyhow::Result<()> {
 fn restore(options: RestoreOptions) -> anyhow::Result<()> {
     let directory = data_directory::prepare(Some(directory_of(options.data_dir)?))?;
     let target = authority(&directory);
-    if target.join("ca.crt").exists() {
-        bail!("{} exists: restore into a new data directory, or move it away first", target.display());
-    }
-    let (revision, attachments) = embedded::restore(&options.file, &directory.join("store"))?;
-    piecework_private_file::make_directory(&target).with_context(|| format!("make {}", target.display()))?;
-    for name in AUTHORITY {
-        let Some((_, content)) = attachments.iter().find(|(attached, _)| attached == name) else { continue };
-        let path = target.join(name);
-        piecework_private_file::write(&path, content).with_context(|| format!("write {}", path.display()))?;
-    }
+    let revision = embedded::restore(&options.file, &directory.join("store"), |attachments| {
+        put_authority(&target, attachments).map_err(|error| piecework_store::Error::Backend(format!("{error:#}")))
+    })?;
     tell(&format!("restored {} from {}: it goes on at revision {revision}", directory.display(), options.file.display()));
     Ok(())
+}
+
+/// The same authority may be there already, of a restoration that was interrupted.
+fn put_authority(target: &Path, attachments: &[Attachment]) -> anyhow::Result<()> {
+    let attached = |name: &str| attachments.iter().find(|(attached, _)| attached == name).map(|(_, content)| content);
+    let there = piecework_private_file::read(&target.join("ca.crt")).with_context(|| format!("read {}", target.display()))?;
+    if there.is_some_and(|there| Some(&there) != attached("ca.crt")) {
+        bail!("{} exists: restore into a new data directory, or move it away first", target.display());
+    }
+    piecework_private_file::make_directory(target).with_context(|| format!("make {}", target.display()))?;
+    for name in AUTHORITY {
+        let (path, Some(content)) = (target.join(name), attached(name)) else { continue };
+        piecework_private_file::write(&path, content).with_context(|| format!("write {}", path.display()))?;
+    }
+    std::fs::File::open(target).and_then(|directory| directory.sync_all()).with_context(|| format!("sync {}", target.display()))
 }
 
 /// What was done. It is done also when this cannot be written.

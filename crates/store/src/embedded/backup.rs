@@ -54,7 +54,7 @@ pub fn backup(directory: &Path, to: &Path, attachments: &[Attachment]) -> Result
         attach().map_err(failed)?;
         copy.close().map_err(|(_, cause)| failed(cause))?;
         std::fs::File::open(&partial).and_then(|file| file.sync_all()).map_err(cannot)?;
-        std::fs::rename(&partial, to).map_err(cannot)
+        rename_durably(&partial, to).map_err(cannot)
     };
     let written = write();
     if written.is_err() {
@@ -64,35 +64,39 @@ pub fn backup(directory: &Path, to: &Path, attachments: &[Attachment]) -> Result
     written
 }
 
-/// Makes the store of `directory` from a backup. Out: the newest revision of the new store, and what was attached.
+fn rename_durably(from: &Path, to: &Path) -> std::io::Result<()> {
+    std::fs::rename(from, to)?;
+    std::fs::File::open(std::path::absolute(to)?.parent().unwrap_or(to))?.sync_all()
+}
+
+/// Makes the store of `directory` from a backup. `take` gets what was attached before the store is there: whoever finds the one finds the
+/// other. Out: the newest revision of the new store.
 ///
 /// Errors: `Backend` when `from` is no backup, or a store is there already; `InUse` when a server runs there.
-pub fn restore(from: &Path, directory: &Path) -> Result<(Revision, Vec<Attachment>), Error> {
+pub fn restore(from: &Path, directory: &Path, take: impl FnOnce(&[Attachment]) -> Result<(), Error>) -> Result<Revision, Error> {
     let failed = |cause: rusqlite::Error| Error::backend(&format!("restore {}", from.display()), cause);
     directory_lock::create_private(directory)?;
     let _lock = DirectoryLock::acquire(directory)?;
     let target = directory.join(DATABASE_FILE);
-    if target.exists() {
-        return Err(Error::Backend(format!("{} holds a store already: move it away first", directory.display())));
+    // SQLite would apply the log of the store that was there to the new one.
+    if target.exists() || directory.join(format!("{DATABASE_FILE}-wal")).exists() {
+        return Err(Error::Backend(format!("{} holds a store already: move the whole directory away first", directory.display())));
     }
+    let clear = || {
+        for leftover in ["restore.partial", "restore.partial-wal", "restore.partial-shm", "restore.partial-journal"] {
+            let _ = std::fs::remove_file(directory.join(leftover));
+        }
+    };
+    clear();
     let partial = directory.join("restore.partial");
     let cannot = |cause: std::io::Error| Error::backend(&format!("copy {} to {}", from.display(), directory.display()), cause);
     std::fs::copy(from, &partial).map_err(cannot)?;
     std::fs::set_permissions(&partial, std::fs::Permissions::from_mode(0o600)).map_err(cannot)?;
-    let outcome = prepare(&partial, failed);
-    let (revision, attachments) = match outcome {
-        Ok(prepared) => prepared,
-        Err(error) => {
-            for leftover in ["restore.partial", "restore.partial-wal", "restore.partial-shm"] {
-                let _ = std::fs::remove_file(directory.join(leftover));
-            }
-            return Err(error);
-        }
-    };
+    let taken = prepare(&partial, failed).and_then(|(revision, attachments)| take(&attachments).map(|()| revision));
+    let revision = taken.inspect_err(|_| clear())?;
     std::fs::File::open(&partial).and_then(|file| file.sync_all()).map_err(cannot)?;
-    std::fs::rename(&partial, &target).map_err(cannot)?;
-    std::fs::File::open(directory).and_then(|directory| directory.sync_all()).map_err(cannot)?;
-    Ok((revision, attachments))
+    rename_durably(&partial, &target).map_err(cannot)?;
+    Ok(revision)
 }
 
 /// Checks the file, takes the attachments out, and moves the revisions on.
@@ -148,8 +152,12 @@ mod tests {
         let lost = set(&*store, "/k", "lost").await;
         assert!(backup(&place, &file, &[]).unwrap_err().to_string().contains("exists"));
 
-        let (revision, back) = restore(&file, &other).unwrap();
-        assert_eq!(back, attachments);
+        assert!(matches!(restore(&file, &other, |_| Err(Error::Closed)), Err(Error::Closed)));
+        let take = |back: &[Attachment]| {
+            assert_eq!(back, attachments);
+            Ok(())
+        };
+        let revision = restore(&file, &other, take).unwrap();
         let restored = EmbeddedStore::open(&other, EmbeddedOptions::default()).unwrap();
         assert_eq!(restored.get("/k").await.unwrap().0.unwrap().value, "kept");
         assert!(revision > lost && restored.revision().await.unwrap() >= revision);
@@ -158,8 +166,10 @@ mod tests {
         assert_eq!(keys(&*restored, "/", Some(kept)).await.unwrap(), ["/k"]);
         assert!(set(&*restored, "/k", "new").await > lost);
         drop(restored);
-        assert!(restore(&file, &other).unwrap_err().to_string().contains("holds a store already"));
-        assert!(matches!(restore(&file, &place), Err(Error::InUse(_))));
+        assert!(restore(&file, &other, take).unwrap_err().to_string().contains("holds a store already"));
+        std::fs::rename(other.join(DATABASE_FILE), other.join(format!("{DATABASE_FILE}-wal"))).unwrap();
+        assert!(restore(&file, &other, take).unwrap_err().to_string().contains("holds a store already"));
+        assert!(matches!(restore(&file, &place, take), Err(Error::InUse(_))));
     }
 
     #[test]
@@ -167,10 +177,10 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let (file, place) = (directory.path().join("file"), directory.path().join("new"));
         std::fs::write(&file, vec![b'x'; 8192]).unwrap();
-        assert!(restore(&file, &place).is_err());
+        assert!(restore(&file, &place, |_| Ok(())).is_err());
         let foreign = directory.path().join("foreign");
         Connection::open(&foreign).unwrap().execute_batch("CREATE TABLE changes (x)").unwrap();
-        assert!(restore(&foreign, &place).unwrap_err().to_string().contains("not a backup"));
+        assert!(restore(&foreign, &place, |_| Ok(())).unwrap_err().to_string().contains("not a backup"));
         assert!(!place.join(DATABASE_FILE).exists());
         assert!(backup(&place, &directory.path().join("to"), &[]).unwrap_err().to_string().contains("is no store"));
     }

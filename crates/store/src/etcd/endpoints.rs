@@ -25,6 +25,8 @@ use crate::error::Error;
 
 /// etcd's words for a revision that is gone.
 const COMPACTED: &str = "required revision has been compacted";
+/// And for one that it has not given out, or not since it was set back.
+const FUTURE: &str = "required revision is a future revision";
 
 /// Why one member gave no answer.
 #[derive(Debug)]
@@ -77,7 +79,7 @@ fn endpoint(url: &str, options: &EtcdOptions) -> Result<Endpoint, Error> {
 
 fn failed(status: &Status) -> Failed {
     let message = add_causes(status.message().to_owned(), std::error::Error::source(status));
-    if message.contains(COMPACTED) {
+    if message.contains(COMPACTED) || message.contains(FUTURE) {
         return Failed::Compacted;
     }
     match status.code() {

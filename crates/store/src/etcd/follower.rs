@@ -6,11 +6,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use tokio::time::{Instant, timeout};
 
 use super::endpoints::{Failed, Pause, ended};
 use super::layout::get;
-use super::options::{ATTEMPT_TIMEOUT, LONGEST_STALL, OPEN_DEADLINE, PAGE_ENTRIES, READ_DEADLINE, REPLAYED_REVISIONS, STALL, history};
+use super::options::{
+    ATTEMPT_TIMEOUT, FEWEST_PAGE_ENTRIES, LONGEST_STALL, OPEN_DEADLINE, PAGE_BYTES, PAGE_ENTRIES, READ_DEADLINE, REPLAYED_REVISIONS, STALL,
+};
 use super::shared::Shared;
 use super::wire::{self, Event, EventType, RangeRequest, RangeResponse, WatchCreateRequest};
 use crate::error::Error;
@@ -28,16 +31,27 @@ enum End {
     Hole,
 }
 
-/// Reads the state of a revision as old as history allows (so that watchers of an earlier process can go on) into the memory. Out: etcd's
-/// revision.
-pub(super) async fn load(shared: &Shared) -> Result<i64, Error> {
+/// How far the memory has followed.
+#[derive(Debug)]
+pub(super) struct Position {
+    /// etcd's first revision that is not in the memory.
+    next: i64,
+    /// Of the last transaction before it. An etcd that was set back and went on gives out the same revisions, but to other transactions.
+    identifier: Bytes,
+}
+
+/// Reads the state of a revision as old as history allows (so that watchers of an earlier process can go on) into the memory.
+pub(super) async fn load(shared: &Shared) -> Result<Position, Error> {
+    let mut base = oldest(shared).await?;
     loop {
-        let base = oldest(shared).await?;
-        let Some(entries) = entries(shared, base).await? else { continue };
-        let revision = shared.layout.revision(base);
-        shared.memory.write().reset(entries.into_iter(), revision);
-        shared.newest.send_replace(revision);
-        return Ok(base);
+        if let Some((entries, identifier)) = entries(shared, base).await? {
+            let revision = shared.layout.revision(base);
+            shared.memory.write().reset(entries.into_iter(), revision);
+            shared.newest.send_replace(revision);
+            return Ok(Position { next: base + 1, identifier });
+        }
+        // Other servers compact all the time: whoever needs longer than they pause does without history.
+        base = present(shared).await?;
     }
 }
 
@@ -49,9 +63,12 @@ async fn oldest(shared: &Shared) -> Result<i64, Error> {
         Some(_) => shared.created,
         None => compacted(shared).await?,
     };
-    let present: Option<RangeResponse> = shared.endpoints.read(wire::RANGE, get(shared.layout.newest()), OPEN_DEADLINE).await?;
-    let newest = present.map_or(base, |answer| wire::revision(answer.header.as_ref()));
-    Ok(base.max(newest - i64::try_from(REPLAYED_REVISIONS).unwrap_or(i64::MAX)).max(shared.created))
+    Ok(base.max(present(shared).await? - i64::try_from(REPLAYED_REVISIONS).unwrap_or(i64::MAX)).max(shared.created))
+}
+
+async fn present(shared: &Shared) -> Result<i64, Error> {
+    let answer: Option<RangeResponse> = shared.endpoints.read(wire::RANGE, get(shared.layout.newest()), OPEN_DEADLINE).await?;
+    Ok(wire::revision(answer.unwrap_or_default().header.as_ref()))
 }
 
 /// The revision up to which etcd was compacted. It is told to a watch that begins before it.
@@ -72,41 +89,63 @@ async fn compacted(shared: &Shared) -> Result<i64, Error> {
     Err(Error::Unavailable(format!("etcd at {} does not say how far it is compacted", shared.endpoints.names())))
 }
 
-/// All entries as of `revision`; None: it is gone.
-async fn entries(shared: &Shared, revision: i64) -> Result<Option<Vec<Entry>>, Error> {
+/// All entries as of `revision`, and the identifier of the last transaction; None: it is gone.
+async fn entries(shared: &Shared, revision: i64) -> Result<Option<(Vec<Entry>, Bytes)>, Error> {
     let (mut key, range_end) = shared.layout.range();
-    let mut found = Vec::new();
+    let (mut found, mut identifier, mut limit) = (Vec::new(), Bytes::new(), PAGE_ENTRIES);
     loop {
-        let request = RangeRequest { key, range_end: range_end.clone(), limit: PAGE_ENTRIES, revision };
-        let Some(page) = shared.endpoints.read::<_, RangeResponse>(wire::RANGE, request, OPEN_DEADLINE).await? else { return Ok(None) };
+        let request = RangeRequest { key: key.clone(), range_end: range_end.clone(), limit, revision };
+        // etcd counts entries only. A page that does not come in time may be one of large objects.
+        let page: Option<RangeResponse> = if limit > FEWEST_PAGE_ENTRIES {
+            let Ok(page) = shared.endpoints.call(wire::RANGE, request).await else {
+                limit = FEWEST_PAGE_ENTRIES;
+                continue;
+            };
+            Some(page)
+        } else {
+            shared.endpoints.read(wire::RANGE, request, OPEN_DEADLINE).await?
+        };
+        let Some(page) = page else { return Ok(None) };
         found.extend(page.kvs.iter().filter_map(|pair| shared.layout.entry(pair)));
+        if let Some(pair) = page.kvs.iter().find(|pair| shared.layout.is_newest(&pair.key)) {
+            identifier = Bytes::copy_from_slice(&pair.value);
+        }
+        limit = next_page_entries(page.kvs.len(), page.kvs.iter().map(|pair| pair.value.len()).sum());
         match page.kvs.last() {
             Some(last) if page.more => key = [&last.key[..], &[0]].concat(),
-            _ => return Ok(Some(found)),
+            _ => return Ok(Some((found, identifier))),
         }
     }
 }
 
-/// Follows until dropped, from etcd's revision `next` on.
-pub(super) async fn follow(shared: Arc<Shared>, mut next: i64) {
+/// How many entries are asked for after a page with so many entries and bytes.
+fn next_page_entries(entries: usize, bytes: usize) -> i64 {
+    i64::try_from(PAGE_BYTES * entries / bytes.max(1)).unwrap_or(i64::MAX).clamp(FEWEST_PAGE_ENTRIES, PAGE_ENTRIES)
+}
+
+/// Follows until dropped.
+pub(super) async fn follow(shared: Arc<Shared>, mut position: Position) {
     let (mut pause, mut patience) = (Pause::new(), STALL);
     loop {
-        let before = next;
-        let end = watch(&shared, &mut next, patience).await;
-        patience = patience_after(&end, next != before, patience);
+        let before = position.next;
+        let end = watch(&shared, &mut position, patience).await;
+        patience = patience_after(&end, position.next != before, patience);
         match end {
             End::Stalled => tracing::info!("no changes come from etcd, watching another member"),
             End::Lost(why) => {
                 tracing::debug!(why, "the watch of etcd ended, opening it again");
-                if next != before {
+                if position.next != before {
                     pause = Pause::new();
                 }
                 pause.wait().await;
             }
             End::Hole => match load(&shared).await {
-                Ok(base) => {
-                    tracing::warn!(revision = base, "changes in etcd were missed, everything was read again");
-                    next = base + 1;
+                Ok(loaded) => {
+                    tracing::warn!(revision = loaded.next - 1, "changes in etcd were missed, everything was read again");
+                    position = loaded;
+                    if position.next == before {
+                        pause.wait().await;
+                    }
                 }
                 Err(error) => {
                     tracing::warn!(%error, "etcd cannot be read");
@@ -127,9 +166,14 @@ fn patience_after(end: &End, brought: bool, patience: Duration) -> Duration {
     }
 }
 
-async fn watch(shared: &Shared, next: &mut i64, patience: Duration) -> End {
+async fn watch(shared: &Shared, position: &mut Position, patience: Duration) -> End {
+    match goes_on(shared, position).await {
+        Ok(true) => {}
+        Ok(false) => return End::Hole,
+        Err(error) => return End::Lost(error.to_string()),
+    }
     let (key, range_end) = shared.layout.range();
-    let create = WatchCreateRequest { key, range_end, start_revision: *next, progress_notify: true };
+    let create = WatchCreateRequest { key, range_end, start_revision: position.next, progress_notify: true };
     let (number, mut answers) = match shared.endpoints.watch(create).await {
         Ok(opened) => opened,
         Err(Failed::Compacted) => return End::Hole,
@@ -169,33 +213,34 @@ async fn watch(shared: &Shared, next: &mut i64, patience: Duration) -> End {
         if answer.compact_revision > 0 {
             return End::Hole;
         }
-        if answer.created && present + 1 < *next {
+        if answer.created && present + 1 < position.next {
             shared.endpoints.leave(number);
-            return if set_back(shared, *next).await { End::Hole } else { End::Lost("this member lags behind the others".into()) };
+            return End::Lost("this member lags behind the others".into());
         }
         if answer.canceled {
             shared.endpoints.leave(number);
             return End::Lost(answer.cancel_reason);
         }
         if !answer.events.is_empty() {
-            *next = publish(shared, &answer.events) + 1;
+            publish(shared, &answer.events, position);
         } else if !answer.created {
             // Told when nothing is on its way: changes up to here are of no interest.
-            *next = (*next).max(present + 1);
+            position.next = position.next.max(present + 1);
         }
     }
 }
 
-/// Whether the cluster itself has not got as far as `next`, as after its restoration from a backup. One member that was away may be behind
-/// for a while.
-async fn set_back(shared: &Shared, next: i64) -> bool {
+/// Whether etcd still knows the state that the memory has: not after its restoration from a backup, nor after a compaction up to the next
+/// revision (older members would then leave out a deletion at that very revision: etcd's issue 18089).
+async fn goes_on(shared: &Shared, position: &Position) -> Result<bool, Error> {
     // Not one member's word: this read waits for the agreement of a majority.
-    let agreed: Result<Option<RangeResponse>, Error> = shared.endpoints.read(wire::RANGE, get(shared.layout.newest()), READ_DEADLINE).await;
-    matches!(agreed, Ok(Some(answer)) if wire::revision(answer.header.as_ref()) + 1 < next)
+    let request = RangeRequest { revision: position.next - 1, ..get(shared.layout.newest()) };
+    let then: Option<RangeResponse> = shared.endpoints.read(wire::RANGE, request, READ_DEADLINE).await?;
+    Ok(then.is_some_and(|answer| answer.kvs.first().map(|pair| pair.value.clone()).unwrap_or_default() == position.identifier))
 }
 
-/// Shows the changes of one answer. Out: etcd's revision of the last one.
-fn publish(shared: &Shared, events: &[Event]) -> i64 {
+/// Shows the changes of one answer.
+fn publish(shared: &Shared, events: &[Event], position: &mut Position) {
     let layout = &shared.layout;
     let mut last = 0;
     let mut memory = shared.memory.write();
@@ -226,13 +271,16 @@ fn publish(shared: &Shared, events: &[Event]) -> i64 {
     }
     let (now, newest) = (shared.now(), layout.revision(last));
     memory.publish(staged, newest, now);
-    memory.evict(&history(), now, 0);
+    memory.evict(&shared.history, now, 0);
     drop(memory);
-    for (identifier, revision) in identifiers {
-        shared.outcomes.seen(&identifier, revision);
+    for (identifier, revision) in &identifiers {
+        shared.outcomes.seen(identifier, *revision);
     }
     shared.newest.send_replace(newest);
-    last
+    position.next = last + 1;
+    if let Some((identifier, _)) = identifiers.last() {
+        position.identifier = Bytes::copy_from_slice(identifier);
+    }
 }
 
 /// Lets etcd forget what the memory has forgotten. Out: etcd's revision that is the oldest now.
@@ -246,6 +294,13 @@ pub(super) async fn compact(shared: &Shared, oldest: i64) -> Result<(), Error> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn pages_of_large_objects_are_short() {
+        for (entries, bytes, next) in [(500, 1 << 20, 500), (500, 500 << 20, 8), (4, 6 << 20, 5), (4, 32 << 20, 4), (4, 0, 500)] {
+            assert_eq!(next_page_entries(entries, bytes), next, "{entries} {bytes}");
+        }
+    }
 
     #[test]
     fn a_watch_gets_more_time_than_one_that_brought_nothing() {

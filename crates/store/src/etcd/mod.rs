@@ -27,7 +27,7 @@ mod tests;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use tokio::sync::{Notify, Semaphore, watch};
+use tokio::sync::{Notify, Semaphore, oneshot, watch};
 use tokio::task::JoinSet;
 use tokio::time::{MissedTickBehavior, interval};
 
@@ -74,15 +74,16 @@ impl EtcdStore {
             layout,
             created,
             memory,
+            history: options.history(),
             clock: options.clock,
             newest: watch::Sender::new(0),
             stalled: Notify::new(),
             outcomes: Outcomes::default(),
         });
-        let base = follower::load(&shared).await?;
+        let position = follower::load(&shared).await?;
         let (read_index, serve) = ReadIndex::new(shared.clone());
         let mut tasks = JoinSet::new();
-        tasks.spawn(follower::follow(shared.clone(), base + 1));
+        tasks.spawn(follower::follow(shared.clone(), position));
         tasks.spawn(serve);
         tasks.spawn(compact_regularly(shared.clone()));
         let store = EtcdStore {
@@ -125,6 +126,9 @@ async fn found_or_made(endpoints: &Endpoints, options: &EtcdOptions) -> Result<(
         if let Some(pair) = answer.kvs.first() {
             return Ok((Layout::parse(&options.prefix, &pair.value)?, pair.create_revision));
         }
+        if !options.make {
+            return Err(Error::Backend(format!("there is no store below {}: see --etcd-prefix", options.prefix)));
+        }
         let present = u64::try_from(wire::revision(answer.header.as_ref())).unwrap_or(0);
         let offset = options.first_revision.saturating_sub(present);
         let newest = Layout::new(&options.prefix, offset).newest();
@@ -141,11 +145,13 @@ async fn found_or_made(endpoints: &Endpoints, options: &EtcdOptions) -> Result<(
 async fn compact_regularly(shared: Arc<Shared>) {
     let mut ticks = interval(COMPACT_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    // Not at once: a new store has no history, and would take that of its neighbours on the same etcd.
+    ticks.reset();
     loop {
         ticks.tick().await;
         let oldest = {
             let mut memory = shared.memory.write();
-            memory.evict(&options::history(), shared.now(), 0);
+            memory.evict(&shared.history, shared.now(), 0);
             memory.compacted()
         };
         if let Err(error) = follower::compact(&shared, shared.layout.etcd_revision(oldest)).await {
@@ -180,8 +186,9 @@ impl Store for EtcdStore {
         let place = self.places.clone().acquire_owned().await.map_err(|_| Error::Closed)?;
         let (shared, writer) = (self.shared.clone(), self.writer.clone());
         // In a task of its own, so that a caller that goes away does not leave a write in between.
+        let (caller, _waits) = oneshot::channel();
         let write = tokio::spawn(async move {
-            let outcome = writer.commit(&shared, &transaction).await;
+            let outcome = writer.commit(&shared, &transaction, &caller).await;
             drop(place);
             outcome
         });

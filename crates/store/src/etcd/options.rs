@@ -39,6 +39,10 @@ pub const COMPACT_INTERVAL: Duration = Duration::from_secs(60);
 pub const REPLAYED_REVISIONS: u64 = 20_000;
 /// Entries of one page while everything is read.
 pub const PAGE_ENTRIES: i64 = 500;
+/// Bytes that a page should have, going by the one before.
+pub const PAGE_BYTES: usize = 8 << 20;
+/// Entries of a page after one that did not come.
+pub const FEWEST_PAGE_ENTRIES: i64 = 4;
 /// Bytes of one message from etcd (a page, or the changes of one moment).
 pub const MESSAGE_BYTES: usize = 1 << 30;
 /// Writes under way at once; more wait.
@@ -67,6 +71,10 @@ pub struct EtcdOptions {
     pub instance: String,
     /// The store begins above this revision when it is new, so that copies go on where their source was.
     pub first_revision: u64,
+    /// Whether a store is made where there is none.
+    pub make: bool,
+    /// Bytes of history, which lies in memory.
+    pub history_bytes: usize,
     pub clock: MonotonicClock,
 }
 
@@ -79,12 +87,14 @@ impl EtcdOptions {
             prefix: DEFAULT_PREFIX.to_owned(),
             instance,
             first_revision: 0,
+            make: true,
+            history_bytes: HISTORY_BYTES,
             clock: monotonic_clock(),
         }
     }
-}
 
-/// As much history as the embedded store keeps, all of it in memory.
-pub(super) fn history() -> HistoryLimits {
-    HistoryLimits { changes: HISTORY_CHANGES, bytes: HISTORY_BYTES, age: HISTORY_AGE, at_once: usize::MAX, resident: None }
+    /// As much history as the embedded store keeps, if there is room for all of it in memory.
+    pub(super) fn history(&self) -> HistoryLimits {
+        HistoryLimits { changes: HISTORY_CHANGES, bytes: self.history_bytes, age: HISTORY_AGE, at_once: usize::MAX, resident: None }
+    }
 }

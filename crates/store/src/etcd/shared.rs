@@ -15,6 +15,7 @@ use super::layout::Layout;
 use super::options::STALL;
 use crate::embedded::MonotonicClock;
 use crate::error::Error;
+use crate::history::HistoryLimits;
 use crate::memory::SharedMemory;
 use crate::model::Revision;
 
@@ -24,6 +25,7 @@ pub(super) struct Shared {
     /// etcd's revision at which the store was made; nothing before it is of this store.
     pub created: i64,
     pub memory: SharedMemory,
+    pub history: HistoryLimits,
     pub clock: MonotonicClock,
     /// The newest revision in the memory.
     pub newest: watch::Sender<Revision>,

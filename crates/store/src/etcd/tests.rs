@@ -288,6 +288,52 @@ async fn an_etcd_that_is_away_is_told_and_waited_for() {
     }
 }
 
+/// Kills the member, does something to its files, and starts it again.
+fn with_files(etcd: &mut Etcd, script: &str) {
+    etcd.kill(0);
+    assert!(std::process::Command::new("sh").args(["-ec", script]).current_dir(etcd.directory()).status().unwrap().success());
+    etcd.restart(0);
+}
+
+/// A server does not see etcd set back: when it looks again, another one has used the same revisions for other things.
+#[tokio::test]
+async fn an_etcd_that_was_set_back_and_went_on_is_read_again() {
+    let mut etcd = Etcd::start(1, None);
+    let store = open(&etcd, "/p/").await;
+    with_files(&mut etcd, "cp -a m0 backup");
+    let lost = set(&*store, "/lost", "x").await;
+    let mut watch = store.watch("/", lost).await.unwrap();
+    with_files(&mut etcd, "rm -r m0; mv backup m0");
+    let other = options(&etcd.urls(), "/p/");
+    let go_on = async move {
+        let other = EtcdStore::open(other).await.unwrap();
+        assert_eq!(set(&*other, "/a", "x").await, lost);
+        set(&*other, "/b", "x").await;
+    };
+    // Meanwhile this thread, and so `store`, stands still.
+    std::thread::spawn(|| tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(go_on)).join().unwrap();
+    assert!(matches!(watch.recv().await, Some(Err(Error::Compacted { .. }))));
+    assert_eq!(conformance::keys(&*store, "/", None).await.unwrap(), ["/a", "/b"]);
+}
+
+#[tokio::test]
+async fn a_write_that_nobody_waits_for_is_not_tried_again() {
+    let mut etcd = Etcd::start(1, None);
+    let store = open(&etcd, "/p/").await;
+    etcd.kill(0);
+    tokio::select! {
+        biased;
+        outcome = store.commit(write(vec![put("/late", Expect::Absent, "x")])) => panic!("{outcome:?}"),
+        () = std::future::ready(()) => {}
+    }
+    // By the end of this read the write has failed once.
+    assert!(store.shared.endpoints.call::<_, RangeResponse>(wire::RANGE, layout::get(vec![0])).await.is_err());
+    tokio::task::yield_now().await;
+    etcd.restart(0);
+    let _all = store.places.acquire_many(u32::try_from(WRITES_UNDER_WAY).unwrap()).await.unwrap();
+    assert_eq!(store.get("/late").await.unwrap().0, None);
+}
+
 #[tokio::test]
 async fn refusals() {
     let nobody = EtcdOptions::new(vec!["http://127.0.0.1:1".into()], "test".into());
@@ -298,6 +344,8 @@ async fn refusals() {
     let etcd = Etcd::start(1, None);
     let error = EtcdStore::open(options(&etcd.urls(), "/p")).await.map(drop).unwrap_err();
     assert!(error.to_string().contains("must end with a slash"), "{error}");
+    let error = EtcdStore::open(EtcdOptions { make: false, ..options(&etcd.urls(), "/p/") }).await.map(drop).unwrap_err();
+    assert!(error.to_string().contains("no store below /p/"), "{error}");
     let store = open(&etcd, "/p/").await;
     // etcd takes 1.5 MiB in one request.
     let ops = vec![Op::Put { key: "/large".into(), expect: Expect::Absent, value: Bytes::from(vec![b'x'; 2 << 20]) }];

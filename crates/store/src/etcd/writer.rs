@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
+use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use super::endpoints::{Failed, Pause};
@@ -72,7 +73,13 @@ impl Writer {
         Writer { instance, next: AtomicU64::new(0) }
     }
 
-    pub(super) async fn commit(&self, shared: &Shared, transaction: &Transaction) -> Result<Committed, Error> {
+    /// `caller` is closed when nobody waits for the outcome any more.
+    pub(super) async fn commit(
+        &self,
+        shared: &Shared,
+        transaction: &Transaction,
+        caller: &oneshot::Sender<()>,
+    ) -> Result<Committed, Error> {
         let ops = &transaction.ops;
         refuse_duplicates(ops)?;
         let begun = Instant::now();
@@ -87,7 +94,7 @@ impl Writer {
                 (Decision::Write, _) => {
                     let number = self.next.fetch_add(1, Ordering::Relaxed);
                     let expected = shared.outcomes.expect(Bytes::from(format!("{} {number}", self.instance)));
-                    match write(shared, ops, &states, &expected, begun).await? {
+                    match write(shared, ops, &states, &expected, begun, caller).await? {
                         Ok(revision) => return Ok(Committed { revision }),
                         Err(now) => (states, fresh) = (now.states, Some(now.newest)),
                     }
@@ -147,6 +154,7 @@ async fn write(
     states: &States,
     expected: &Expected<'_>,
     begun: Instant,
+    caller: &oneshot::Sender<()>,
 ) -> Result<Result<Revision, Fresh>, Error> {
     let layout = &shared.layout;
     let known = |op: &Op| states.get(op.key()).and_then(Option::as_ref).map_or(0, |entry| layout.etcd_revision(entry.mod_revision));
@@ -199,6 +207,10 @@ async fn write(
             && let Some(revision) = happened(shared, expected).await?
         {
             return Ok(Ok(revision));
+        }
+        // Such as the controllers of a leader that has lost etcd: by now another one may have done the same.
+        if caller.is_closed() {
+            return Err(Error::Closed);
         }
     }
 }
