@@ -87,6 +87,9 @@ pub(crate) fn start(informers: &mut Informers, client: &Client, clock: &Arc<dyn 
     informers.volumes.informer.add_handler(move |_: &Delta<PersistentVolume>| wake.notify_one());
     let wake = changed.clone();
     informers.storage_classes.informer.add_handler(move |_: &Delta<StorageClass>| wake.notify_one());
+    // Affinities select namespaces by their labels.
+    let wake = changed.clone();
+    informers.namespaces.informer.add_handler(move |_: &Delta<Namespace>| wake.notify_one());
     let mut shell = Shell {
         storage: Storage {
             client: client.clone(),

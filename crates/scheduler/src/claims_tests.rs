@@ -107,8 +107,11 @@ fn a_pod_keeps_its_room_while_its_volume_is_made() {
     let claims = world(json!({"metadata": metadata, "status": {"phase": "Pending"}, "spec": {"storageClassName": "late"}}));
     let behind =
         Arc::new(serde_json::from_value(json!({"metadata": {"name": "z", "namespace": "n"}, "spec": {"containers": []}})).unwrap());
-    let decisions = schedule(&[node], &[], &[behind, pod("p", "c", Value::Null)], &Default::default(), &claims, &[]);
-    assert!(matches!(&decisions[..], [Decision::Unschedulable { pod, .. }] if pod.metadata.name.as_deref() == Some("z")), "{decisions:?}");
+    let pending = [behind, pod("p", "c", Value::Null), pod("q", "c", Value::Null)];
+    let decisions = schedule(&[node], &[], &pending, &Default::default(), &claims, &[]);
+    // Only as far as there is room.
+    assert!(decisions.iter().all(|decision| matches!(decision, Decision::Unschedulable { .. })), "{decisions:?}");
+    assert_eq!(decisions.iter().filter_map(|decision| decision.pod().metadata.name.as_deref()).collect::<Vec<_>>(), ["q", "z"]);
 }
 
 /// Two disks, each in a machine of its own.

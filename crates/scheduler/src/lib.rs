@@ -45,7 +45,7 @@ pub enum Decision {
         claims: Vec<Choice>,
     },
     /// There will be room on `node` when the victims, all of lower priority, have left. Until then the Pod waits as if it were
-    /// unschedulable.
+    /// unschedulable. Who leaves for a Pod before this one is not named again.
     Preempt {
         pod: Arc<Pod>,
         node: String,
@@ -88,13 +88,14 @@ pub fn schedule(
     let mut queue: Vec<&Arc<Pod>> = pending.iter().filter(|pod| waits(pod)).collect();
     queue.sort_by_cached_key(|pod| pods::Position::of(pod));
     let (mut volumes, mut chosen) = (BTreeSet::new(), BTreeSet::new());
+    let mut search = preemption::Search::new(budgets, namespaces);
     let decisions = queue.into_iter().filter_map(|pod| {
         let namespace = pod.metadata.namespace.as_deref();
         // A Pod before this one chooses for a claim of both; the claim's change brings this one back.
         if claims::names(pod).any(|name| chosen.contains(&(namespace, name.to_owned()))) {
             return None;
         }
-        let decision = decide(pod, &mut rooms, namespaces, claims, &mut volumes, budgets);
+        let decision = decide(pod, &mut rooms, namespaces, claims, &mut volumes, &mut search);
         if let Some(Decision::Select { claims, .. }) = &decision {
             chosen.extend(claims.iter().filter_map(|(claim, _)| Some((namespace, claim.metadata.name.clone()?))));
         }
@@ -126,7 +127,7 @@ fn decide<'a>(
     namespaces: &Namespaces,
     claims: &Claims,
     volumes: &mut BTreeSet<String>,
-    budgets: &[Arc<PodDisruptionBudget>],
+    search: &mut preemption::Search<'a>,
 ) -> Option<Decision> {
     let unschedulable = |message, keeps_promise| Some(Decision::Unschedulable { pod: pod.clone(), message, keeps_promise });
     if rooms.is_empty() {
@@ -141,7 +142,7 @@ fn decide<'a>(
         Readiness::Waiting => {
             let room = claims.selected(pod).and_then(|node| rooms.get_mut(node))?;
             // Otherwise it waits in vain, and is told why.
-            if filter::bar(pod, room).is_none() && claims.find(pod, room.node, volumes).is_ok() {
+            if filter::refusal(pod, &demand, room).is_none() && claims.find(pod, room.node, volumes).is_ok() {
                 // The Pods behind this one in the queue must not take its room meanwhile.
                 room.place(pod, &demand);
                 return None;
@@ -149,7 +150,7 @@ fn decide<'a>(
         }
         Readiness::Refused(why) => {
             let message = format!("0/{} nodes are available: {why}.", rooms.len());
-            return match preemption::choose(pod, &demand, rooms, &BTreeSet::new(), budgets, |_| None) {
+            return match search.choose(pod, &demand, rooms, &BTreeSet::new(), |_| None) {
                 Ok(_) => unschedulable(message, false),
                 Err(none) => unschedulable(format!("{message} preemption: {}", none.why), none.keeps_promise),
             };
@@ -193,7 +194,7 @@ fn decide<'a>(
         return Some(if choices.is_empty() { Decision::Bind { pod, node } } else { Decision::Select { pod, node, claims: choices } });
     }
     let message = refusals.told(rooms.len());
-    let victims = preemption::choose(pod, &demand, rooms, &curable, budgets, placement);
+    let victims = search.choose(pod, &demand, rooms, &curable, placement);
     // The Pods behind this one in the queue must not take the room that becomes free for it.
     let promised = match &victims {
         Ok(victims) => Some(victims.node),

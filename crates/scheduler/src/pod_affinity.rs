@@ -3,10 +3,13 @@
 //! In: a Pod, all rooms with the Pods in them, the labels of namespaces. Out: which nodes it may not have, and which it likes. Never: a
 //! rule about one node alone (that is `filter`).
 
-use crate::filter::Room;
+use crate::{filter::Room, preemption::priority};
 use k8s_openapi::api::core::v1::{Pod, PodAffinityTerm, WeightedPodAffinityTerm};
 use piecework_api::label_selector;
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 /// The Pod keeps away from others that are there.
 pub const AWAY: &str = "node(s) didn't match pod anti-affinity rules";
@@ -67,6 +70,20 @@ fn speaks_of(term: &PodAffinityTerm, owner: &Pod, other: &Pod, namespaces: &Name
     label_selector::matches(term.label_selector.as_ref(), other.metadata.labels.as_ref())
 }
 
+/// For each kind of Pod that this one must be near to, the most important one of the node. It can do without its own kind, and
+/// without those that are also on another node nearby.
+pub fn needed<'a>(pod: &Pod, room: &Room<'a>, rooms: &BTreeMap<&str, Room<'_>>, namespaces: &Namespaces) -> Vec<&'a Arc<Pod>> {
+    let nearby = |term: &PodAffinityTerm| {
+        let is_near =
+            |other: &&Room<'_>| !std::ptr::eq(other.node, room.node) && other.label(&term.topology_key) == room.label(&term.topology_key);
+        rooms.values().filter(is_near).any(|other| other.placed.iter().any(|there| speaks_of(term, pod, there, namespaces)))
+    };
+    let of_others = terms(pod, true).0.iter().filter(|term| !speaks_of(term, pod, pod, namespaces) && !nearby(term));
+    let one =
+        |term| room.placed.iter().copied().filter(|other| speaks_of(term, pod, other, namespaces)).max_by_key(|other| priority(other));
+    of_others.filter_map(one).collect()
+}
+
 impl<'a> Neighbours<'a> {
     pub fn of(pod: &'a Pod, rooms: &BTreeMap<&'a str, Room<'a>>, namespaces: &Namespaces) -> Self {
         let ((near, near_soft), (away, away_soft)) = (terms(pod, true), terms(pod, false));
@@ -80,12 +97,10 @@ impl<'a> Neighbours<'a> {
         }
         for term in near {
             let mut found = BTreeSet::new();
-            let mut any = false;
             for room in rooms.values().filter(|room| room.placed.iter().any(|other| speaks_of(term, pod, other, namespaces))) {
-                any = true;
                 found.extend(room.label(&term.topology_key));
             }
-            let first = !any && speaks_of(term, pod, pod, namespaces);
+            let first = found.is_empty() && speaks_of(term, pod, pod, namespaces);
             result.near.push((&term.topology_key, (!first).then_some(found)));
         }
         for term in away {

@@ -82,7 +82,7 @@ impl Pods {
         let asks_the_same = |old: &Arc<Pod>, new: &Arc<Pod>| old.metadata.labels == new.metadata.labels && old.spec == new.spec;
         let waiting = set(&mut self.waiting, uid(pod), waits(pod).then(|| pod.clone()), asks_the_same);
         let counts_the_same =
-            |old: &Arc<Placed>, new: &Arc<Placed>| old.pod.metadata.labels == new.pod.metadata.labels && old.demand == new.demand;
+            |old: &Arc<Placed>, new: &Arc<Placed>| counted_as(&old.pod) == counted_as(&new.pod) && old.demand == new.demand;
         let placed = set(&mut self.placed, uid(pod), Placed::of(pod).map(Arc::new), counts_the_same);
         waiting || placed
     }
@@ -94,6 +94,11 @@ impl Pods {
         let placed = self.placed.remove(uid(pod)).is_some();
         waiting || placed
     }
+}
+
+/// What rules about neighbours see of a Pod: one that is being deleted does not count for a spread.
+fn counted_as(pod: &Pod) -> (Option<&BTreeMap<String, String>>, bool) {
+    (pod.metadata.labels.as_ref(), pod.metadata.deletion_timestamp.is_some())
 }
 
 fn uid(pod: &Pod) -> &str {

@@ -8,6 +8,7 @@ use crate::{
     Reasons,
     demand::Demand,
     filter::{self, Room},
+    pod_affinity::{self, Namespaces},
 };
 use k8s_openapi::{
     api::{core::v1::Pod, policy::v1::PodDisruptionBudget},
@@ -67,46 +68,91 @@ fn bar(pod: &Pod, rooms: &BTreeMap<&str, Room<'_>>, curable: &BTreeSet<&str>) ->
     }
 }
 
-/// Chooses among the nodes where it can help that others leave. `refusal` says whether the Pods that stay (of the whole cluster) allow the
-/// node.
-///
-/// # Errors
-/// Nobody leaves.
-pub fn choose<'a>(
-    pod: &Pod,
-    demand: &Demand,
-    rooms: &BTreeMap<&'a str, Room<'a>>,
-    curable: &BTreeSet<&str>,
-    budgets: &[Arc<PodDisruptionBudget>],
-    refusal: impl Fn(&Room<'a>) -> Option<&'static str>,
-) -> Result<Victims<'a>, NoVictims> {
-    if let Some(why) = bar(pod, rooms, curable) {
-        return Err(NoVictims { why: why.to_owned(), keeps_promise: true });
+/// The search for victims during one round, in which rooms only become fuller.
+pub struct Search<'a> {
+    budgets: &'a [Arc<PodDisruptionBudget>],
+    namespaces: &'a Namespaces,
+    /// Victims so far, by namespace and name.
+    named: BTreeSet<(Option<&'a str>, Option<&'a str>)>,
+    /// By node: the priority and the demand that last asked there in vain, and why. Thousands of a Job's Pods may ask the same.
+    in_vain: BTreeMap<&'a str, (i32, Demand, Vec<String>)>,
+}
+
+impl<'a> Search<'a> {
+    pub fn new(budgets: &'a [Arc<PodDisruptionBudget>], namespaces: &'a Namespaces) -> Self {
+        Search { budgets, namespaces, named: BTreeSet::new(), in_vain: BTreeMap::new() }
     }
-    let (mut reasons, mut possible) = (Reasons::default(), Vec::new());
-    for (name, room) in rooms {
-        if !curable.contains(name) {
-            reasons.add("Preemption is not helpful for scheduling".to_owned());
-            continue;
+
+    /// Chooses among the nodes where it can help that others leave. `refusal` says whether the Pods that stay (of the whole cluster) allow
+    /// the node.
+    ///
+    /// # Errors
+    /// Nobody leaves.
+    pub fn choose(
+        &mut self,
+        pod: &Pod,
+        demand: &Demand,
+        rooms: &BTreeMap<&'a str, Room<'a>>,
+        curable: &BTreeSet<&str>,
+        refusal: impl Fn(&Room<'a>) -> Option<&'static str>,
+    ) -> Result<Victims<'a>, NoVictims> {
+        if let Some(why) = bar(pod, rooms, curable) {
+            return Err(NoVictims { why: why.to_owned(), keeps_promise: true });
         }
-        // `refusal` may look at every Pod of the cluster, so it is asked last.
-        match victims(pod, demand, room, budgets).map(|leaving| (leaving, refusal(room))) {
-            Ok((leaving, None)) => possible.push((*name, leaving)),
-            Ok((_, Some(reason))) => reasons.add(reason.to_owned()),
-            Err(why) => why.into_iter().for_each(|reason| reasons.add(reason)),
+        let (mut reasons, mut possible) = (Reasons::default(), Vec::new());
+        for (name, room) in rooms {
+            if !curable.contains(name) {
+                reasons.add("Preemption is not helpful for scheduling".to_owned());
+                continue;
+            }
+            // `refusal` may look at every Pod of the cluster, so it is asked last.
+            match self.on(name, pod, demand, room, rooms).map(|leaving| (leaving, refusal(room))) {
+                Ok((leaving, None)) => possible.push((*name, leaving)),
+                Ok((_, Some(reason))) => reasons.add(reason.to_owned()),
+                Err(why) => why.into_iter().for_each(|reason| reasons.add(reason)),
+            }
+        }
+        let cost = |(name, Leaving { pods, violations }): &(&'a str, Leaving<'a>)| {
+            let highest = pods.iter().map(|pod| priority(pod)).max();
+            // Nobody counts for less than nothing: more of them are never the cheaper choice.
+            let sum: i64 = pods.iter().map(|pod| i64::from(priority(pod)) + i64::from(i32::MAX) + 1).sum();
+            // The first is the most important. The least work is lost where it began last.
+            let latest = Reverse(pods.first().map(|pod| begun(pod)));
+            (*violations, highest, sum, pods.len(), latest, *name)
+        };
+        match possible.into_iter().min_by_key(cost) {
+            Some((node, leaving)) => {
+                let new = leaving
+                    .pods
+                    .into_iter()
+                    .filter(|pod| self.named.insert((pod.metadata.namespace.as_deref(), pod.metadata.name.as_deref())));
+                Ok(Victims { node, pods: new.cloned().collect() })
+            }
+            None => Err(NoVictims { why: reasons.told(rooms.len()), keeps_promise: false }),
         }
     }
-    let cost = |(name, Leaving { pods, violations }): &(&'a str, Leaving<'a>)| {
-        let highest = pods.iter().map(|pod| priority(pod)).max();
-        // Nobody counts for less than nothing: more of them are never the cheaper choice.
-        let sum: i64 = pods.iter().map(|pod| i64::from(priority(pod)) + i64::from(i32::MAX) + 1).sum();
-        // The first is the most important. The least work is lost where it began last.
-        let latest = Reverse(pods.first().map(|pod| begun(pod)));
-        (*violations, highest, sum, pods.len(), latest, *name)
-    };
-    match possible.into_iter().min_by_key(cost) {
-        Some((node, leaving)) => Ok(Victims { node, pods: leaving.pods.into_iter().cloned().collect() }),
-        None => Err(NoVictims { why: reasons.told(rooms.len()), keeps_promise: false }),
+
+    fn on(
+        &mut self,
+        node: &'a str,
+        pod: &Pod,
+        demand: &Demand,
+        room: &Room<'a>,
+        rooms: &BTreeMap<&str, Room<'_>>,
+    ) -> Result<Leaving<'a>, Vec<String>> {
+        // Thousands may ask in vain in each round: that must not mean a look at every Pod of the node.
+        if room.lowest >= priority(pod) {
+            return Err(vec!["No preemption victims found for incoming pod".to_owned()]);
+        }
+        if let Some((.., why)) = self.in_vain.get(node).filter(|(asker, asked, _)| *asker == priority(pod) && asked == demand) {
+            return Err(why.clone());
+        }
+        let needed = pod_affinity::needed(pod, room, rooms, self.namespaces);
+        let found = victims(pod, demand, room, &needed, self.budgets);
+        if let (Err(why), true) = (&found, needed.is_empty()) {
+            self.in_vain.insert(node, (priority(pod), demand.clone(), why.clone()));
+        }
+        found
     }
 }
 
@@ -155,16 +201,19 @@ fn counts(budget: &PodDisruptionBudget, pod: &Pod) -> bool {
 }
 
 /// The fewest Pods of lower priority without which the Pod fits: all of them leave, and as many as possible come back, first those that
-/// budgets keep, then the most important.
+/// budgets keep, then the most important. Those that it has `needed` stay.
 ///
 /// # Errors
 /// What is still in the way when all have left.
-fn victims<'a>(pod: &Pod, demand: &Demand, room: &Room<'a>, budgets: &[Arc<PodDisruptionBudget>]) -> Result<Leaving<'a>, Vec<String>> {
-    // Thousands may ask in vain in each round: that must not mean a look at every Pod of the node.
-    if room.lowest >= priority(pod) {
-        return Err(vec!["No preemption victims found for incoming pod".to_owned()]);
-    }
-    let mut lower: Vec<&'a Arc<Pod>> = room.placed.iter().copied().filter(|other| priority(other) < priority(pod)).collect();
+fn victims<'a>(
+    pod: &Pod,
+    demand: &Demand,
+    room: &Room<'a>,
+    needed: &[&Arc<Pod>],
+    budgets: &[Arc<PodDisruptionBudget>],
+) -> Result<Leaving<'a>, Vec<String>> {
+    let may_leave = |other: &&Arc<Pod>| priority(other) < priority(pod) && !needed.iter().any(|needed| Arc::ptr_eq(needed, other));
+    let mut lower: Vec<&'a Arc<Pod>> = room.placed.iter().copied().filter(may_leave).collect();
     let mut without = room.clone();
     lower.iter().for_each(|other| without.give_back(&Demand::of(other)));
     let short = filter::shortages(demand, &without);

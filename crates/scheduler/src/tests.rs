@@ -433,6 +433,39 @@ fn what_a_victim_had_is_promised_to_one_pod() {
 }
 
 #[test]
+fn each_victim_is_named_once() {
+    let nodes = [node("n", "2", "8Gi", 10, Value::Null)];
+    let there = ["a", "b"].map(|name| pod(name, "1", "1", json!({"spec": {"nodeName": "n"}})));
+    let pending = ["1", "2", "3", "4"].map(|name| pod(name, "1", "1", json!({"spec": {"priority": 5}})));
+    const FULL: &str = "0/1 nodes are available: 1 Insufficient cpu.";
+    assert_eq!(told(&schedule(&nodes, &there, &pending, &none())), ["1 on n without b", "2 on n without a", FULL, FULL]);
+}
+
+fn near(app: &str, key: &str) -> Value {
+    let term = json!({"topologyKey": key, "labelSelector": {"matchLabels": {"app": app}}});
+    json!({"spec": {"priority": 5, "affinity": {"podAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": [term]}}}})
+}
+
+#[test]
+fn who_is_needed_nearby_is_no_victim() {
+    let nodes = [node("n", "200m", "8Gi", 10, Value::Null)];
+    let there = [labelled("cache", "cache", json!("n"), Value::Null), labelled("other", "x", json!("n"), json!({"spec": {"priority": 1}}))];
+    let pending = [labelled("p", "web", Value::Null, near("cache", "kubernetes.io/hostname"))];
+    assert_eq!(told(&schedule(&nodes, &there, &pending, &none())), ["p on n without other"]);
+    let nodes = ["a1", "a2"].map(|name| node(name, "100m", "8Gi", 10, json!({"metadata": {"labels": {"zone": "a"}}})));
+    let there = [labelled("one", "cache", json!("a1"), Value::Null), labelled("two", "cache", json!("a2"), Value::Null)];
+    let pending = [labelled("p", "web", Value::Null, near("cache", "zone"))];
+    assert_eq!(told(&schedule(&nodes, &there, &pending, &none())), ["p on a1 without one"]);
+}
+
+#[test]
+fn a_group_begins_although_one_of_it_is_in_no_zone() {
+    let nodes = [zones()[0].clone(), node("nowhere", "4", "8Gi", 10, Value::Null)];
+    let there = [labelled("old", "web", json!("nowhere"), Value::Null)];
+    assert_eq!(told(&schedule(&nodes, &there, &[labelled("p", "web", Value::Null, near("web", "zone"))], &none())), ["p on a1"]);
+}
+
+#[test]
 fn budgets_are_kept_if_they_can_be() {
     let nodes = [node("a", "4", "8Gi", 10, Value::Null), node("b", "4", "8Gi", 10, Value::Null)];
     let on = |name: &str, node: &str, app: &str, priority: i32| {
