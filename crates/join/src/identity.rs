@@ -85,6 +85,11 @@ impl Identity {
         self.not_after <= now
     }
 
+    /// Not yet if it was issued by a clock that was ahead.
+    pub fn has_begun(&self, now: Timestamp) -> bool {
+        self.not_before <= now
+    }
+
     /// When it is to be renewed, `percent` of the way through its time.
     pub fn renew_at(&self, percent: i64) -> Timestamp {
         let (from, to) = (self.not_before.as_second(), self.not_after.as_second());

@@ -72,6 +72,9 @@ pub struct Membership {
     pub serving: Arc<Current>,
     files: Files,
     own: Arc<Current>,
+    server: Server,
+    /// For when the certificate is no good any more.
+    token: Option<Token>,
     node_name: String,
     address: IpAddr,
     clock: Arc<dyn Clock>,
@@ -137,6 +140,8 @@ async fn try_once(options: &Options, files: &Files, clock: &Arc<dyn Clock>) -> R
         serving,
         files: files.clone(),
         own,
+        server: options.server.clone(),
+        token: options.token.clone(),
         node_name: options.node_name.clone(),
         address: options.address,
         clock: clock.clone(),

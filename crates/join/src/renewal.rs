@@ -8,8 +8,8 @@ use std::{convert::Infallible, time::Duration};
 use piecework_client::backoff::{Backoff, RetryLimits};
 
 use crate::{
-    Membership,
-    identity::Current,
+    Error, Membership, connection,
+    identity::{Current, Identity},
     limits,
     request::{self, Purpose, Wanted},
 };
@@ -18,7 +18,9 @@ use crate::{
 pub(crate) async fn keep(membership: &Membership, purpose: Purpose, current: &Current) -> Infallible {
     let mut backoff = Backoff::new(RetryLimits { base: limits::RETRY_BASE, cap: limits::RETRY_CAP });
     loop {
-        if let Some(identity) = current.get() {
+        if let Some(identity) = current.get()
+            && !is_early(membership, purpose, &identity).await
+        {
             let due = identity.renew_at(limits::RENEWAL_PERCENT);
             let left = Duration::try_from(due.duration_since(membership.clock.now())).unwrap_or(Duration::ZERO);
             if !left.is_zero() {
@@ -26,9 +28,7 @@ pub(crate) async fn keep(membership: &Membership, purpose: Purpose, current: &Cu
                 continue;
             }
         }
-        let wanted = Wanted { purpose, node_name: &membership.node_name, address: membership.address };
-        let obtained = request::obtain(&membership.client, &wanted).await;
-        match obtained.and_then(|issued| membership.files.write_certificate(purpose, &issued).map(|()| issued)) {
+        match obtain(membership, purpose).await.and_then(|issued| membership.files.write_certificate(purpose, &issued).map(|()| issued)) {
             Ok(issued) => {
                 backoff.reset();
                 current.set(issued);
@@ -40,5 +40,31 @@ pub(crate) async fn keep(membership: &Membership, purpose: Purpose, current: &Cu
                 tokio::time::sleep(backoff.fail()).await;
             }
         }
+    }
+}
+
+/// Whether it was issued by a clock that was ahead. If it is this machine's clock that is behind, the server takes the node's certificate,
+/// and that one has not begun either.
+async fn is_early(membership: &Membership, purpose: Purpose, identity: &Identity) -> bool {
+    let now = membership.clock.now();
+    !identity.has_begun(now)
+        && match purpose {
+            Purpose::Client => membership.client.apiserver_version().await.is_err(),
+            Purpose::Serving => membership.own.get().is_some_and(|own| own.has_begun(now)),
+        }
+}
+
+/// With the node's own certificate. Where that is refused and its time is over or has not come, with the token.
+async fn obtain(membership: &Membership, purpose: Purpose) -> Result<Identity, Error> {
+    let wanted = Wanted { purpose, node_name: &membership.node_name, address: membership.address };
+    let obtained = request::obtain(&membership.client, &wanted).await;
+    let now = membership.clock.now();
+    let is_good = membership.own.get().is_some_and(|own| own.has_begun(now) && !own.expired(now));
+    match (obtained, &membership.token) {
+        (obtained, _) if obtained.is_ok() || is_good || purpose != Purpose::Client => obtained,
+        (_, Some(token)) => request::obtain(&connection::with_token(&membership.server, &membership.ca_pem, token)?, &wanted).await,
+        (obtained, None) => obtained.map_err(|error| {
+            Error::Given(format!("{error}; by this machine's clock its certificate is no good: start again with a token (--token-file)"))
+        }),
     }
 }

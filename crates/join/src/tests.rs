@@ -214,6 +214,27 @@ async fn certificates_are_renewed_before_they_end() {
 }
 
 #[tokio::test]
+async fn the_token_replaces_a_certificate_that_is_refused_for_its_time() {
+    let cluster = cluster().await;
+    cluster.make_token().await;
+    for days in [400, -1] {
+        let clock = Arc::new(Settable::default());
+        let entered = tokio::time::timeout(PATIENCE, enter(cluster.options(Some(TOKEN)), clock.clone())).await;
+        let mut membership = entered.unwrap().unwrap();
+        // The server's clock cannot be set here. A connection that is refused fails as a certificate does.
+        let nobody = Server::parse("https://127.0.0.1:1").unwrap();
+        membership.client = connection::with_certificate(&nobody, &cluster.ca, membership.own.clone()).unwrap();
+        clock.0.store(days * 24 * 3600, Ordering::Relaxed);
+        let mut change = membership.own.subscribe();
+        tokio::select! {
+            biased;
+            changed = tokio::time::timeout(PATIENCE, change.changed()) => changed.unwrap().unwrap(),
+            never = membership.keep() => match never {},
+        }
+    }
+}
+
+#[tokio::test]
 async fn who_shows_the_wrong_token_is_told_so() {
     let cluster = cluster().await;
     cluster.make_token().await;

@@ -11,8 +11,8 @@ use x509_parser::prelude::{FromDer, X509Certificate};
 
 use super::{Error, error::invalid, pem};
 
-/// Validity of the CA's certificate, in days.
-pub const CA_DAYS: i64 = 3650;
+/// Validity of the CA's certificate, in days; nothing renews it.
+pub const CA_DAYS: i64 = 36_500;
 /// Validity of server and client certificates, in days.
 pub const LEAF_DAYS: i64 = 365;
 /// A certificate with fewer days left is renewed.

@@ -62,12 +62,12 @@ impl KubeconfigFile {
         KubeconfigFile { pki, path, server, user, written: None }
     }
 
-    /// Writes the file (0600) if that was not done yet, or if its certificate is to be renewed. Answers whether it did.
+    /// Writes the file (0600) if it is not there or was not written yet, or if its certificate is to be renewed. Answers whether it did.
     ///
     /// # Errors
     /// When it cannot be written.
     pub fn renew(&mut self, now: Timestamp) -> Result<bool, Error> {
-        if self.written.is_some_and(|period| !period.is_due(now)) {
+        if self.written.is_some_and(|period| !period.is_due(now)) && self.path.exists() {
             return Ok(false);
         }
         let (text, period) = self.pki.kubeconfig_at(&self.server, self.user.0, self.user.1, now)?;

@@ -72,6 +72,16 @@ impl Pki {
                 (ca_pem, key_pem)
             }
             None => {
+                // Or the certificate was lost, which every kubeconfig holds. Nothing else holds the key.
+                if let Some(old) = files::read(&key)? {
+                    let kept = directory.join("ca.key.old");
+                    files::write_private(&kept, &old)?;
+                    tracing::warn!(
+                        "{} is missing: a new authority is made; the old one's key is {}",
+                        certificate.display(),
+                        kept.display()
+                    );
+                }
                 let (ca_pem, key_pem) = issue::authority(CA_NAME, clock::now())?;
                 files::write_private(&key, &key_pem)?;
                 files::write_private(&certificate, &ca_pem)?;
@@ -83,8 +93,9 @@ impl Pki {
         pki.issuer().map_err(|error| Error::Directory(advice(error)))?;
         if issue::Period::of(&certificate_der(&pki.ca_pem)?)?.ends_soon(clock::now()) {
             return Err(Error::Directory(format!(
-                "the CA certificate {} expires soon; stop everything that uses it and remove {}",
+                "the CA certificate {} is at its end by this machine's clock ({:.0}); if that is right, stop everything that uses it and remove {}",
                 certificate.display(),
+                clock::now(),
                 pki.directory.display()
             )));
         }
