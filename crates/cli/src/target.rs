@@ -34,6 +34,10 @@ pub fn parse(words: &[String]) -> Result<Vec<Target>, Failure> {
     if kinds.iter().any(|kind| kind.is_empty()) {
         return Err(Failure::usage(format!("{first:?} has an empty resource type")));
     }
+    // Such as a variable that is not set. Its path would be that of all objects.
+    if let Some(name) = words[1..].iter().find(|name| ["", ".", ".."].contains(&name.as_str())) {
+        return Err(Failure::usage(format!("resource name may not be {name:?}")));
+    }
     Ok(kinds.into_iter().map(|kind| Target { kind: kind.to_string(), names: words[1..].to_vec() }).collect())
 }
 
@@ -43,7 +47,7 @@ mod tests {
 
     #[test]
     fn words() {
-        let cases: [(&[&str], Option<&str>); 10] = [
+        let cases: [(&[&str], Option<&str>); 11] = [
             (&["jobs"], Some("jobs:")),
             (&["jobs,pods"], Some("jobs: pods:")),
             (&["job", "a", "b"], Some("job:a,b")),
@@ -51,6 +55,7 @@ mod tests {
             (&["job/a", "pod/x", "job/b"], Some("job:a,b pod:x")),
             (&["job/a", "pods"], None),
             (&["job/"], None),
+            (&["job", ""], None),
             (&["job/a/b"], None),
             (&["jobs,"], None),
             (&[], None),

@@ -58,6 +58,8 @@ pub fn namespace<'a>(context: &'a Context, scope: &'a Scope) -> &'a str {
 /// Finds the objects. Named ones are not looked up; selected ones are listed.
 pub async fn select(context: &Context, resources: &Resources, scope: &Scope, selection: Selection<'_>) -> Result<Vec<Selected>, Failure> {
     let namespace = namespace(context, scope);
+    // As a variable that is not set, an empty one does not mean all.
+    let selection = Selection { selector: selection.selector.filter(|selector| !selector.trim().is_empty()), ..selection };
     if !selection.filenames.is_empty() {
         let mut selected = Vec::new();
         let wanted = LabelSelector::parse(selection.selector.unwrap_or_default()).map_err(|why| Failure::usage(format!("-l: {why}")))?;
