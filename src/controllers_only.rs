@@ -1,7 +1,7 @@
 //! `piecework controllers`: the same controllers, pointed at any Kubernetes API server.
 //!
-//! In: the options, among them a kubeconfig. Out: controllers that work until a signal comes. Never: two such processes at work at a time,
-//! unless `--leader-elect=false` allows it.
+//! In: the options, among them a kubeconfig. Out: controllers that work until a signal comes. Never: two processes at work on the same
+//! Jobs, unless `--leader-elect=false` allows it.
 
 use std::sync::Arc;
 
@@ -24,7 +24,7 @@ pub async fn main(options: ControllersOptions) -> anyhow::Result<()> {
         return Ok(());
     }
     // The Lease does not wait behind the Jobs.
-    let elector = piecework_controllers::candidate(&direct, clock.clone(), process_identity());
+    let elector = piecework_controllers::candidate(&direct, &controllers.scope, clock.clone(), process_identity());
     let run = piecework_controllers::run_elected(&elector, client, clock, controllers);
     tokio::select! { biased; () = signals::raised(&mut shutdown) => {}, () = run => {} }
     // The next one need not wait until the Lease has grown old.

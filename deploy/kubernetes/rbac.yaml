@@ -70,7 +70,8 @@ rules:
   verbs: [create]
 - apiGroups: [coordination.k8s.io]
   resources: [leases]
-  resourceNames: [piecework-controllers]
+  # With --all-jobs, and without. For another --managed-by, add its words with hyphens between them.
+  resourceNames: [piecework-controllers, piecework-dev-job-controller]
   verbs: [get, update]
 ---
 apiVersion: rbac.authorization.k8s.io/v1

@@ -129,9 +129,17 @@ pub const LEADER_NAMESPACE: &str = "kube-system";
 /// The Lease they contend for.
 pub const LEADER_LEASE: &str = "piecework-controllers";
 
-/// One of several processes that may run these controllers. `identity`: no other process has it, nor had it.
-pub fn candidate(client: &kube::Client, clock: Arc<dyn Clock>, identity: String) -> Elector {
-    Elector::new(client, LEADER_NAMESPACE, LEADER_LEASE, identity, clock)
+/// One of several processes that may run the controllers of this scope. `identity`: no other process has it, nor had it.
+pub fn candidate(client: &kube::Client, scope: &Scope, clock: Arc<dyn Clock>, identity: String) -> Elector {
+    let lease = match scope {
+        Scope::Everything | Scope::Workloads => LEADER_LEASE.to_owned(),
+        // It works beside those, and beside the controllers of other values.
+        Scope::ManagedBy(name) => {
+            let words: Vec<&str> = name.split(|c: char| !c.is_ascii_alphanumeric()).filter(|word| !word.is_empty()).collect();
+            words.join("-").to_ascii_lowercase()
+        }
+    };
+    Elector::new(client, LEADER_NAMESPACE, &lease, identity, clock)
 }
 
 /// Times of servers that share a store: fail-over in about three seconds.

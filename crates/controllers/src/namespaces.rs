@@ -93,6 +93,10 @@ impl Shell {
             let listed = api.list_metadata(&ListParams::default()).await?.items.into_iter().map(|object| object.metadata);
             let staying: Vec<ObjectRef> =
                 listed.filter(|meta| meta.deletion_timestamp.is_none()).map(|meta| ObjectRef::of(&meta)).collect();
+            // Somebody may have forced its end meanwhile, and made another of that name.
+            if !staying.is_empty() && namespaces.get_opt(&name).await?.is_none_or(|now| now.metadata.uid != namespace.metadata.uid) {
+                return Ok(Again::No);
+            }
             for some in staying.chunks(crate::limits::REQUESTS_PER_STAGE) {
                 writes::each(some.iter().map(|object| writes::delete(&api, object, PropagationPolicy::Background, None)).collect()).await?;
             }

@@ -83,6 +83,7 @@ pub(crate) fn start(informers: &mut Informers, client: &Client, clock: &Arc<dyn 
 struct Heard {
     sign: String,
     at: Instant,
+    first_at: Instant,
     node: ObjectReference,
 }
 
@@ -137,12 +138,12 @@ impl Shell {
                 None => {
                     let node = object_reference(&*node);
                     self.tell(&node, "RegisteredNode", format!("Registered Node {name} in Controller"));
-                    Heard { sign, at: now, node }
+                    Heard { sign, at: now, first_at: now, node }
                 }
             };
-            let silent = SignedDuration::try_from(now.duration_since(last.at)).unwrap_or(SignedDuration::MAX);
+            let [silent, known] = [last.at, last.first_at].map(|at| SignedDuration::try_from(now - at).unwrap_or(SignedDuration::MAX));
             heard.insert(uid, last);
-            seen.push(Seen { node, silent, pods: self.pods.by_index(BY_NODE, &name) });
+            seen.push(Seen { node, silent, known, pods: self.pods.by_index(BY_NODE, &name) });
         }
         for gone in std::mem::replace(&mut self.heard, heard).into_values() {
             self.tell(

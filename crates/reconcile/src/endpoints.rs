@@ -15,7 +15,7 @@ use k8s_openapi::{
     },
 };
 use piecework_api::pod::{has_ended, is_ready};
-use std::{collections::BTreeMap, sync::Arc};
+use std::{collections::BTreeMap, net::Ipv4Addr, sync::Arc};
 
 /// Label of a slice: the Service it belongs to.
 pub const SERVICE_NAME: &str = "kubernetes.io/service-name";
@@ -87,9 +87,11 @@ fn same(slice: &EndpointSlice, desired: &EndpointSlice) -> bool {
     content(slice) == content(desired)
 }
 
-/// None for a Pod that is behind no Service: it has none yet, or has ended.
+/// None for a Pod that is behind no Service: it has ended, or has no address that a slice may hold, as in the network of a node on
+/// loopback. With such a one the slice would be refused for all others too.
 pub fn address(pod: &Pod) -> Option<&str> {
-    pod.status.as_ref()?.pod_ip.as_deref().filter(|address| !address.is_empty() && !has_ended(pod))
+    let is_usable = |address: Ipv4Addr| !(address.is_loopback() || address.is_link_local() || address.is_unspecified());
+    pod.status.as_ref()?.pod_ip.as_deref().filter(|address| address.parse().is_ok_and(is_usable) && !has_ended(pod))
 }
 
 /// A Pod with an address.

@@ -53,6 +53,8 @@ fn pods_with_an_address_stand_behind_their_service() {
         pod("going", "10.0.0.4", true, 8080, json!({"/metadata/deletionTimestamp": "2026-01-01T00:00:00Z"})),
         pod("ended", "10.0.0.5", false, 8080, json!({"/status/phase": "Succeeded"})),
         pod("new", "", false, 8080, json!({})),
+        pod("on-host", "127.0.0.1", true, 8080, json!({})),
+        pod("six", "fd00::1", true, 8080, json!({})),
     ];
     let plan = reconcile(&http(json!({})), &pods, &[], None);
     assert_eq!(brief(&plan.create), ["10.0.0.1:8080 RS", "10.0.0.2:8080 ", "10.0.0.3:9090 RS", "10.0.0.4:8080 ST"]);

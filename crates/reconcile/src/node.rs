@@ -56,6 +56,8 @@ pub struct Seen {
     pub node: Arc<Node>,
     /// Since its Lease or its status was last seen to change, by a clock that does not jump.
     pub silent: SignedDuration,
+    /// Since this controller first saw it, by the same clock.
+    pub known: SignedDuration,
     /// The Pods bound to it.
     pub pods: Vec<Arc<Pod>>,
 }
@@ -123,7 +125,9 @@ pub fn reconcile(seen: &[Seen], silence: SignedDuration, given_up: Option<Timest
             plan.steps.push(Step::Taints { node, taints: taints.clone(), given_up });
         }
         // Only by taints that are there and stay: one that is written now counts from the next look on.
-        let standing: Vec<Taint> = current.into_iter().filter(|taint| taint.effect == NO_EXECUTE && taints.contains(taint)).collect();
+        let standing = current.into_iter().filter(|taint| taint.effect == NO_EXECUTE && taints.contains(taint));
+        // A controller that has just begun does not know for how long nobody listened: the node has its time to be heard.
+        let standing: Vec<Taint> = standing.filter(|taint| !moves(taint) || seen.known >= silence).collect();
         evict(&seen.pods, &standing, now, &mut plan);
     }
     plan.again = plan.again.into_iter().chain(budget.again).min();

@@ -20,7 +20,7 @@ fn node(name: &str, ready: &str, taints: Value) -> Arc<Node> {
 }
 
 fn seen(node: Arc<Node>, silent: i64, pods: Vec<Arc<Pod>>) -> Seen {
-    Seen { node, silent: SignedDuration::from_secs(silent), pods }
+    Seen { node, silent: SignedDuration::from_secs(silent), known: SignedDuration::MAX, pods }
 }
 
 fn pod(phase: &str, tolerations: Value) -> Arc<Pod> {
@@ -118,6 +118,9 @@ fn tolerations_say_when_a_pod_leaves() {
         assert_eq!(texts(&plan), if evicted { vec!["evict p"] } else { vec![] }, "{tolerations} {phase} {seconds}");
         assert_eq!(plan.again, again.map(at), "{tolerations}");
     }
+    // Everything was off for long.
+    let returning = Seen { known: SignedDuration::ZERO, ..seen(node("n", "Unknown", both.clone()), 0, vec![pod("Running", json!([]))]) };
+    assert_eq!(texts(&reconcile(&[returning, other()], SILENCE, None, at(9000))), [""; 0]);
     // A Pod that came to a node with an old taint has its full time. (created, conditions, now, look again)
     let bound = |second: i64| json!([{"type": "PodScheduled", "status": "True", "lastTransitionTime": at(second).to_string()}]);
     for (created, conditions, now, again) in [(1000, json!([]), 1200, 1300), (1000, bound(1010), 1200, 1310), (-50, bound(-40), 100, 300)] {

@@ -202,7 +202,8 @@ impl House {
             if alone {
                 piecework_controllers::run(client, clock, options).await;
             } else {
-                let elector = piecework_controllers::candidate(&client, Arc::clone(&clock), identity);
+                let elector =
+                    piecework_controllers::candidate(&client, &piecework_controllers::Scope::Everything, Arc::clone(&clock), identity);
                 piecework_controllers::run_elected(&elector, client, clock, options).await;
             }
         });

@@ -78,9 +78,10 @@ pub fn waiting<'a>(progress: &Progress, uncounted: &[Member<'a>], active: &Index
 pub fn resting(waiting: &BTreeMap<i32, &Pod>, settings: &Settings, now: Timestamp) -> (Vec<i32>, Option<Timestamp>) {
     let due = |pod: &Pod| {
         let delay = backoff::delay(Failures::of(pod).total().saturating_add(1), settings);
-        // By the clock of its node. Where that is ahead by more than the delay, only the Pod's creation is known.
-        let ended = Some(pods::finish_time(pod)).filter(|at| at.duration_since(now) <= delay).unwrap_or_else(|| pods::created(pod));
-        ended.saturating_add(delay).unwrap_or(Timestamp::MAX)
+        // By the clock of its node. Where that is ahead by more than the delay, only the Pod's creation is known; where that is too,
+        // the clock here was set back.
+        let ended = [pods::finish_time(pod), pods::created(pod)].into_iter().find(|at| at.duration_since(now) <= delay);
+        ended.map_or(now, |ended| ended.saturating_add(delay).unwrap_or(Timestamp::MAX))
     };
     let later: Vec<(i32, Timestamp)> = waiting.iter().map(|(index, pod)| (*index, due(pod))).filter(|(_, at)| *at > now).collect();
     let earliest = later.iter().map(|(_, at)| *at).min();
@@ -163,6 +164,7 @@ mod tests {
             let pod = ended(finished);
             assert_eq!(resting(&[(0, &pod)].into(), &Settings::default(), at(104)), (vec![0], Some(at(due))), "{finished}");
         }
+        assert_eq!(resting(&[(0, &ended(103))].into(), &Settings::default(), at(0)), (vec![], None), "the clock here was set back");
     }
 
     #[test]
