@@ -255,3 +255,29 @@ fn the_machine_as_an_image() {
     let mounts = fs::read_to_string("/proc/self/mountinfo").unwrap();
     assert!(!mounts.contains("host-image") || !mounts.contains(state.to_str().unwrap()), "{mounts}");
 }
+
+/// Beside dnsmasq, which listens on all addresses, and beside the node of another cluster.
+#[test]
+fn the_machine_has_a_resolver_and_routes() {
+    if !is_root() {
+        eprintln!("skipped: containers need root");
+        return;
+    }
+    // Of this thread, and of what it starts.
+    nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNET).unwrap();
+    let network = "ip link set lo up; ip link add one type veth peer name two; ip link set one up; ip link set two up; \
+                   ip address add 192.0.2.1/24 dev one; ip route add 10.250.0.0/22 via 192.0.2.2 proto 112";
+    assert!(Command::new("sh").args(["-ec", network]).status().unwrap().success());
+    let _taken = (std::net::UdpSocket::bind("0.0.0.0:53").unwrap(), std::net::TcpListener::bind("0.0.0.0:53").unwrap());
+    let directory = tempfile::Builder::new().prefix("piecework-test-").tempdir().unwrap();
+    fixture::import_busybox(directory.path());
+    let server = Server::start_in(directory.path(), &[]);
+    let k = Kubectl::new(&newest_kubectl(), &server, "names");
+    for (name, network) in [("asks", ""), ("on-host", "hostNetwork: true\n      dnsPolicy: ClusterFirstWithHostNet\n      ")] {
+        let job = fixture::job(name, "", "Never", "nslookup -type=a kubernetes.default.svc.cluster.local | grep 10.96.0.1");
+        k.apply(&job.replace("restartPolicy:", &format!("{network}restartPolicy:")));
+        k.wait("condition=complete", &format!("job/{name}"));
+    }
+    // The route of a node that runs beside this one is not this one's to remove.
+    assert!(!Command::new("ip").args(["route", "show", "proto", "112"]).output().unwrap().stdout.is_empty());
+}

@@ -104,7 +104,7 @@ fn hex_of(digest: &str) -> Result<&str, Error> {
 }
 
 impl Content {
-    pub fn open(root: &Path, limits: UnpackLimits) -> Result<Self, Error> {
+    fn make_directories(root: &Path) -> Result<(), Error> {
         for directory in ["blobs/sha256", "layers", "tmp"] {
             let path = root.join(directory);
             // Layers hold set-user-id programs of other systems: nobody else may reach them.
@@ -114,6 +114,11 @@ impl Content {
                 .create(&path)
                 .map_err(|e| Error::io(format!("create {}", path.display()), e))?;
         }
+        Ok(())
+    }
+
+    pub fn open(root: &Path, limits: UnpackLimits) -> Result<Self, Error> {
+        Self::make_directories(root)?;
         let content = Self { root: root.to_path_buf(), limits };
         // What a killed process left half done; only when nobody is adding at this moment.
         let lock = content.lock_file("content.lock")?;
@@ -142,6 +147,8 @@ impl Content {
 
     /// Keeps garbage collection away.
     pub fn adding(&self) -> Result<Adding, Error> {
+        // Somebody may have emptied the store by hand, to free the disk.
+        Self::make_directories(&self.root)?;
         let lock = self.lock_file("content.lock")?;
         lock.lock_shared().map_err(|e| Error::io("lock the image store", e))?;
         Ok(Adding { _lock: lock })

@@ -151,8 +151,9 @@ impl Repository {
             found.map(|(_, value)| value.to_unescaped())
         };
         let realm = parameter("realm").ok_or_else(|| Refusal::Other("the registry wants a token, and does not say from where".into()))?;
-        let scopes = parameter("scope").unwrap_or_else(|| format!("repository:{}:pull", self.name));
-        let scopes = scopes.split(' ').map(|scope| ("scope", scope.to_owned()));
+        // A challenge of the registry as a whole names some example, or nothing.
+        let (own, named) = (format!("repository:{}:pull", self.name), parameter("scope").unwrap_or_default());
+        let scopes = named.split_whitespace().filter(|scope| *scope != own).chain([own.as_str()]).map(|scope| ("scope", scope.to_owned()));
         let query: Vec<(&str, String)> = scopes.chain(parameter("service").map(|service| ("service", service))).collect();
         let request = self.client.get(realm).query(&query).build()?;
         let response = match successful(self.follow(&request, self.login.clone().map(Authorization::Basic).as_ref()).await?).await {

@@ -123,12 +123,18 @@ pub async fn run(
     let context = Arc::new(Context::new(&options, &facts, client.clone(), runtime, images.into(), clock, network));
     let router = server::router(server::Logs { context: Arc::clone(&context), pods: cache.clone(), changes });
 
+    let (keeps_house, keeping) = (options.housekeeping.is_some(), options.housekeeping.unwrap_or_default());
+    let image_collector = shell::image_garbage::Collector::default();
+    let mut keeper = shell::pressure::Keeper::new(Arc::clone(&context), cache.clone(), keeping.eviction.clone(), &image_collector);
     let heartbeat = heartbeat(&context, facts, options.registration, bound.port());
     let node = tokio::select! {
         biased;
         _ = shutdown.wait_for(|stop| *stop) => return Ok(()),
         node = async {
             machine::name::wait(&context.client, &heartbeat.announcement).await;
+            if keeps_house {
+                keeper.begin().await;
+            }
             heartbeat.announce(true).await
         } => node,
     };
@@ -139,9 +145,6 @@ pub async fn run(
     let own = join_networks(&context, &node, address).await;
 
     let measured = shell::usage::watch(Arc::clone(&context), cache.clone());
-    let (keeps_house, keeping) = (options.housekeeping.is_some(), options.housekeeping.unwrap_or_default());
-    let image_collector = shell::image_garbage::Collector::default();
-    let relieved = shell::pressure::watch(Arc::clone(&context), cache.clone(), keeping.eviction.clone(), &image_collector);
     let collected = image_collector.watch(Arc::clone(&context), cache.clone(), keeping);
     let agent = shell::agent::run(Arc::clone(&context), informer, cache, shutdown);
     let result = tokio::select! {
@@ -150,7 +153,7 @@ pub async fn run(
         never = network::follow::run(&context.network, client, host_ports_changed, own) => match never {},
         never = measured, if keeps_house => match never {},
         never = collected, if keeps_house => match never {},
-        never = relieved, if keeps_house => match never {},
+        never = keeper.watch(), if keeps_house => match never {},
         never = heartbeat.run(node.clone()) => match never {},
         never = server::serve(listener, options.tls, router) => match never {},
     };

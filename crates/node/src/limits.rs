@@ -4,6 +4,8 @@
 
 use std::time::Duration;
 
+use jiff::SignedDuration;
+
 /// First delay before a failed container or image pull is tried again, seconds (spec/jobs.md 9.3).
 pub const BACKOFF_BASE_SECONDS: i64 = 10;
 /// Longest such delay, seconds (spec/jobs.md 9.3).
@@ -13,6 +15,8 @@ pub const BACKOFF_RESET_SECONDS: i64 = 600;
 /// Delay before a container is tried again that could not be made, or whose image is not here and must not be pulled, seconds (upstream: 10
 /// to 15). Whoever brings what is missing does not wait for long. With pull policy Always it is that of failed containers.
 pub const MISSING_RETRY_SECONDS: i64 = 10;
+/// What seems to have happened so much later than now did so before the clock was set back. The API server allows tokens as much.
+pub const CLOCK_SET_BACK: SignedDuration = SignedDuration::from_secs(60);
 /// How long a pull that failed shows `ErrImagePull`, seconds; then `ImagePullBackOff` until the next try (upstream shows it until the Pod's
 /// next sync).
 pub const PULL_ERROR_SECONDS: i64 = 2;

@@ -14,9 +14,13 @@ pub fn of_machine(own_network: bool) -> String {
     if own_network { reachable(&read(FILE), &read(BEHIND)) } else { read(FILE) }
 }
 
+/// The server that a line names; what follows it means nothing (resolv.conf(5)).
+pub fn server(line: &str) -> Option<&str> {
+    line.trim().strip_prefix("nameserver")?.split(['#', ';']).next()?.split_whitespace().next()
+}
+
 /// Without servers on the machine's loopback, which another network namespace cannot reach; `behind` is taken if none is left.
 fn reachable(host: &str, behind: &str) -> String {
-    let server = |line: &str| line.trim().strip_prefix("nameserver").map(|server| server.trim().to_owned());
     let loopback = |line: &&str| server(line).is_some_and(|server| server.parse::<IpAddr>().is_ok_and(|address| address.is_loopback()));
     let has_server = |text: &str| text.lines().any(|line| server(line).is_some() && !loopback(&line));
     let source = if has_server(host) || !has_server(behind) { host } else { behind };
@@ -34,6 +38,7 @@ mod tests {
             ("nameserver 127.0.0.53\nsearch x\n", "nameserver 192.0.2.9\n", "nameserver 192.0.2.9\n"),
             ("nameserver 127.0.0.1\nnameserver 192.0.2.1\n", "", "nameserver 192.0.2.1\n"),
             (" nameserver ::1\n", "", ""),
+            ("nameserver 127.0.0.1 # local\n", "nameserver 192.0.2.9\n", "nameserver 192.0.2.9\n"),
             ("", "", ""),
         ];
         for (host, behind, expected) in rows {

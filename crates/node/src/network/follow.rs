@@ -72,8 +72,8 @@ async fn follow_nodes(network: &Network, client: kube::Client, changed: Arc<Noti
             let nodes = all.list();
             let routes = elsewhere::routes(&nodes, &own.name, own.address, network.cluster.as_ref());
             let differs = network.elsewhere.send_if_modified(|known| {
-                let differs = *known != routes;
-                *known = routes;
+                let differs = known.as_ref() != Some(&routes);
+                *known = Some(routes);
                 differs
             });
             if differs {

@@ -8,6 +8,7 @@ use std::net::{IpAddr, SocketAddrV4};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use k8s_openapi::api::core::v1::Pod;
+use piecework_client::backoff::{Backoff, RetryLimits};
 use piecework_client::informer::Cache;
 use piecework_runtime::forwarding::{AddressRange, Delivery, Forwarding, PodNetwork, PodRoute, Protocol, Virtual};
 use piecework_runtime::{Error, Runtime, pod_side};
@@ -20,6 +21,7 @@ use super::links::{self, Link};
 use super::plan::{self, LoopbackPort};
 use super::services::Services;
 use super::{API_SERVICE_PORT, ClusterNetwork, DOMAIN, relay};
+use crate::limits::{FORWARDING_RETRY_CAP, WRITE_RETRY_BASE};
 use crate::resolve::dns::ClusterDns;
 
 /// The network of one node.
@@ -32,8 +34,8 @@ pub struct Network {
     pods: Cache<Pod>,
     /// As the API said last.
     pub(super) services: watch::Sender<Arc<Services>>,
-    /// The way to Pods on other machines.
-    pub(super) elsewhere: watch::Sender<Vec<PodRoute>>,
+    /// The way to Pods on other machines. None: not known yet, or this node is alone.
+    pub(super) elsewhere: watch::Sender<Option<Vec<PodRoute>>>,
     /// Those that were told to have none, so that it is told once.
     unreachable: Mutex<Vec<(PodRoute, String)>>,
     /// Set when `services` is complete for the first time.
@@ -49,8 +51,9 @@ struct Ready {
     pods: PodNetwork,
     /// The API server, as packets of Pods reach it.
     api: SocketAddrV4,
-    /// `None`: the address for it was taken.
-    dns: Option<ClusterDns>,
+    dns: ClusterDns,
+    /// Where port 53 is somebody else's.
+    dns_detours: Vec<(Virtual, SocketAddrV4)>,
 }
 
 impl Network {
@@ -77,7 +80,16 @@ impl Network {
     pub async fn ready(&self) -> Result<Option<ClusterDns>, String> {
         let Some(cluster) = &self.cluster else { return Ok(None) };
         let ready = self.ready.get_or_try_init(|| self.make(cluster)).await?;
-        Ok(ready.as_ref().and_then(|ready| ready.dns.clone()))
+        Ok(ready.as_ref().map(|ready| ready.dns.clone()))
+    }
+
+    /// The same for Pods that run already, and miss their Services: nobody else would try again.
+    pub async fn insist(&self) {
+        let mut backoff = Backoff::new(RetryLimits { base: WRITE_RETRY_BASE, cap: FORWARDING_RETRY_CAP });
+        while let Err(error) = self.ready().await {
+            tracing::warn!(error, "Pods that run do not reach Services yet; trying again");
+            tokio::time::sleep(backoff.fail()).await;
+        }
     }
 
     /// Where Pods are, once something here relies on it.
@@ -102,19 +114,18 @@ impl Network {
         };
         self.known.wait().await;
         let (api, to_api) = api_for_pods(cluster, pods).await?;
-        let bound = dns::bind(pods.gateway).await.inspect_err(|error| {
-            tracing::warn!("Pods have no names of Services, only those of this machine's resolvers: port 53 of {}: {error}", pods.gateway);
-        });
-        let ready = Ready { pods, api, dns: bound.is_ok().then(|| ClusterDns { domain: DOMAIN.into(), server: pods.gateway }) };
+        let bound = dns::bind(pods.gateway).await.map_err(|error| format!("serve names on {}: {error}", pods.gateway))?;
+        let ready = Ready { pods, api, dns: ClusterDns { domain: DOMAIN.into(), server: pods.gateway }, dns_detours: bound.detours() };
+        if !ready.dns_detours.is_empty() {
+            tracing::warn!("port 53 of {} is somebody else's: the packet filter leads Pods to the names of Services", pods.gateway);
+        }
         self.apply_to(cluster, &ready).await?;
         // Only now is anything served: after a failure the next try must find the ports free.
         if let Some(listener) = to_api {
             self.spawn(relay::run(listener, cluster.api_on_host(), pods.range));
         }
-        if let Ok(bound) = bound {
-            let zone = Zone { domain: DOMAIN.into(), services: cluster.service_range, pods: pods.range, api: cluster.api_service() };
-            self.spawn(dns::Server::new(zone, self.services.subscribe()).run(bound));
-        }
+        let zone = Zone { domain: DOMAIN.into(), services: cluster.service_range, pods: pods.range, api: cluster.api_service() };
+        self.spawn(dns::Server::new(zone, self.services.subscribe()).run(bound));
         Ok(Some(ready))
     }
 
@@ -146,12 +157,17 @@ impl Network {
         let service = Virtual { address: cluster.api_service(), protocol: Protocol::Tcp, port: API_SERVICE_PORT };
         forwarding.services.insert(service, Delivery { endpoints: vec![ready.api], sticky_seconds: None });
         forwarding.only_here.remove(&service);
+        for (asked, served) in &ready.dns_detours {
+            forwarding.services.insert(*asked, Delivery { endpoints: vec![*served], sticky_seconds: None });
+        }
         let mut on_loopback = plan::host_ports(&self.pods.list(), &mut forwarding);
         on_loopback.extend(plan::node_ports_on_loopback(&forwarding, ready.pods.gateway));
         let routes = self.elsewhere.borrow().clone();
-        forwarding.pod_networks = routes.iter().map(|route| route.pods).collect();
-        let unreachable = self.runtime.route(&routes).await.map_err(|error| error.to_string())?;
-        self.tell_unreachable(unreachable);
+        // Routes are the machine's: `piecework run` must not take those of a node that runs beside it.
+        if let Some(routes) = routes {
+            forwarding.pod_networks = routes.iter().map(|route| route.pods).collect();
+            self.tell_unreachable(self.runtime.route(&routes).await.map_err(|error| error.to_string())?);
+        }
         match self.runtime.forward(&forwarding).await {
             // Pods that need no Service run all the same.
             Err(Error::Unsupported(why)) => tracing::warn!("Services do not work: {why}"),

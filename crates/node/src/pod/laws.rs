@@ -16,8 +16,11 @@ use super::observed::{ImageFailure, Observation, Observed, Sandbox};
 use super::patch::status_patch;
 use super::probe::{Answer, ProbeKind, Thresholds};
 use super::record::Record;
+use super::set_back;
 use super::spec::{self, Role};
 use super::step::{PodAction, step};
+
+const YEAR: i64 = 365 * 24 * 3600;
 
 fn exit(code: i32, started_at: Option<Timestamp>, finished_at: Timestamp) -> Exit {
     Exit {
@@ -120,10 +123,12 @@ impl World {
     /// Asks `step`, checks the laws, marks what begins. Answers with the time to wake.
     fn act(&mut self) -> Option<Timestamp> {
         let mut wake = None;
+        set_back::adjust(&mut self.observed, self.now);
         for action in step(self.pod.as_ref(), &self.observed, self.now) {
             match &action {
                 PodAction::WakeAt(time) => {
                     assert!(*time > self.now, "a wake-up in the past would spin");
+                    assert!(time.duration_since(self.now).as_secs() < 3600, "waits for a clock that was set back");
                     wake = Some(*time);
                     continue;
                 }
@@ -398,6 +403,7 @@ fn event() -> impl Strategy<Value = Event> {
         1 => (0..40_i64).prop_map(|grace| Event::Delete { grace }),
         1 => Just(Event::Gone),
         4 => (1..400_i64).prop_map(Event::Pass),
+        1 => Just(Event::Pass(-YEAR)),
         1 => Just(Event::RestartAgent),
     ]
 }
@@ -426,6 +432,8 @@ proptest! {
                 Event::Delete { grace } => world.delete(grace),
                 Event::Gone if forced => world.pod = None,
                 Event::Gone => {}
+                // A deadline goes by the clock: it may be over, and then not any more.
+                Event::Pass(..0) if deadline.is_some() => {}
                 Event::Pass(seconds) => world.pass(seconds),
                 Event::RestartAgent => world.restart_agent(),
             }

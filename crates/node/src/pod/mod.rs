@@ -13,6 +13,7 @@ pub mod outcome;
 pub mod patch;
 pub mod probe;
 pub mod record;
+pub mod set_back;
 pub mod spec;
 pub mod status;
 pub mod step;

@@ -34,6 +34,11 @@ pub fn needs_host(spec: &PodSpec, cluster: Option<&ClusterDns>) -> bool {
     }
 }
 
+/// Whether the Pod asks the cluster's server although it has no address of its own.
+pub fn asks_from_host(pod: &Pod) -> bool {
+    pod.spec.as_ref().is_some_and(|spec| spec.host_network == Some(true) && policy(spec) == "ClusterFirst")
+}
+
 fn policy(spec: &PodSpec) -> &str {
     match (spec.dns_policy.as_deref().unwrap_or("ClusterFirst"), spec.host_network == Some(true)) {
         // Kept from before there was the policy below (API reference, PodSpec).
@@ -148,7 +153,7 @@ pub fn own_names(pod: &Pod, spec: &PodSpec, domain: &str) -> Result<OwnNames, St
     if let Some(hostname) = given(&spec.hostname_override) {
         return Ok(OwnNames { hostname: hostname.to_owned(), domain: None });
     }
-    // With the node's network a Pod has the node's name too, as upstream.
+    // With the node's network a Pod has the node's name too. Upstream's has the machine's, which is mostly the same.
     let host = if spec.host_network == Some(true) { given(&spec.node_name) } else { given(&spec.hostname) };
     let hostname = label(host.unwrap_or(name));
     let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();

@@ -70,7 +70,8 @@ pub fn resource(pod: &Pod, own: &Container, facts: &NodeFacts, selector: &Resour
     let declared = container.resources.as_ref();
     let limits = declared.and_then(|resources| resources.limits.as_ref());
     let amount = match list {
-        "limits" => resources::amount(limits, name).unwrap_or(whole),
+        // Zero is no limit.
+        "limits" => resources::amount(limits, name).filter(|limit| limit.nano != 0).unwrap_or(whole),
         "requests" => resources::amount(declared.and_then(|resources| resources.requests.as_ref()), name)
             .or_else(|| resources::amount(limits, name))
             .unwrap_or_else(|| Quantity::from_value(0)),

@@ -6,6 +6,8 @@ use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use jiff::{SignedDuration, Timestamp};
 use serde::Deserialize;
 
+use crate::limits::CLOCK_SET_BACK;
+
 /// A token is replaced when this many percent of its time are over (upstream's number).
 pub const TOKEN_RENEWAL_PERCENT: i64 = 80;
 /// A token is replaced at the latest when it is this old.
@@ -17,9 +19,9 @@ struct Claims {
     exp: i64,
 }
 
-/// None: this is no token whose time can be read; replace it now.
-pub fn renewal(token: &[u8]) -> Option<Timestamp> {
-    let (issued, age) = times(token)?;
+/// None: this is no token whose time can be read, or its time has not come; replace it now.
+pub fn renewal(token: &[u8], now: Timestamp) -> Option<Timestamp> {
+    let (issued, age) = times(token).filter(|(issued, _)| issued.duration_since(now) <= CLOCK_SET_BACK)?;
     issued.checked_add(age).ok()
 }
 
@@ -53,12 +55,13 @@ mod tests {
             (token(r#"{"iat": 1000, "exp": 4607}"#), Some(3885)),
             (token(r#"{"iat": 0, "exp": 31536000}"#), Some(86400)),
             (token(r#"{"iat": 2000, "exp": 1000}"#), None),
+            (token(r#"{"iat": 8000, "exp": 9000}"#), None),
             (token("{}"), None),
             ("not a token".into(), None),
             (String::new(), None),
         ];
         for (token, expected) in cases {
-            assert_eq!(renewal(token.as_bytes()).map(Timestamp::as_second), expected, "{token}");
+            assert_eq!(renewal(token.as_bytes(), Timestamp::from_second(1000).unwrap()).map(Timestamp::as_second), expected, "{token}");
         }
     }
 

@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use futures::FutureExt;
 use k8s_openapi::api::core::v1::Pod;
 use piecework_client::informer::{Cache, Delta, Informer};
 use piecework_runtime::SandboxStatus;
@@ -21,6 +22,7 @@ use crate::Error;
 use crate::pod::record::Record;
 use crate::pod::spec::{has_begun, has_ended, is_deleted};
 use crate::pressure::state::Pressures;
+use crate::resolve::dns;
 use crate::resolve::resources::Requests;
 
 /// Pods by uid, as the workers see them.
@@ -48,7 +50,7 @@ pub async fn run(
     // Pods of an earlier agent run already, and miss their Services.
     let mut awaited = on_disk.values().any(|sandbox| sandbox.ip.is_some());
     let shared = Arc::clone(&context);
-    let mut network = Box::pin(shared.network.ready());
+    let mut network = Box::pin(shared.network.insist().fuse());
     let records = records::load_all(context.paths.records()).await;
     let facts = &context.facts;
     let capacity =
@@ -79,15 +81,11 @@ pub async fn run(
             // The queue is empty here, so everything of the first list has or had its worker.
             () = cache.synced(), if !swept => {
                 swept = true;
+                awaited |= cache.list().iter().any(|pod| has_begun(pod) && !has_ended(pod) && dns::asks_from_host(pod));
                 agent.sweep().await;
             }
             Some(finished) = agent.workers.join_next() => agent.finished(finished),
-            ready = &mut network, if awaited => {
-                awaited = false;
-                if let Err(error) = ready {
-                    tracing::warn!(error, "Pods that run do not reach Services yet; the next Pod tries again");
-                }
-            }
+            () = &mut network, if awaited => {}
             _ = &mut following => {}
         }
     }

@@ -57,7 +57,11 @@ impl Images {
     pub async fn list(&self) -> Result<Vec<Image>, Error> {
         match self {
             Images::Store(store) => store.list().await,
-            Images::Runtime(runtime) => Ok(runtime.list_images().await.map_err(failed)?.into_iter().map(image).collect()),
+            Images::Runtime(runtime) => {
+                // What is not taken for pulled is not collected.
+                let listed = |one: RuntimeImage| Image { pulled: one.dispensable, ..image(one) };
+                Ok(runtime.list_images().await.map_err(failed)?.into_iter().map(listed).collect())
+            }
         }
     }
 
@@ -91,8 +95,8 @@ fn failed(error: piecework_runtime::Error) -> Error {
 }
 
 fn image(of_runtime: RuntimeImage) -> Image {
-    let RuntimeImage { id, references, size_bytes, entrypoint, cmd, env, working_dir, user, stop_signal } = of_runtime;
+    let RuntimeImage { id, references, size_bytes, entrypoint, cmd, env, working_dir, user, stop_signal, .. } = of_runtime;
     let config = ImageConfig { entrypoint, cmd, env, working_dir, user, stop_signal, volumes: Vec::new() };
-    // Whether it was imported is not known; it is taken as one that can be had again.
+    // With the policy `Always` the registry is asked about every image, as upstream.
     Image { id, references, digests: Vec::new(), size_bytes, layers: Vec::new(), config, pulled: true }
 }

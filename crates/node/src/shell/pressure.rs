@@ -37,25 +37,8 @@ struct Used {
     disk: OnDisk,
 }
 
-/// Looks for ever.
-pub async fn watch(context: Arc<Context>, pods: Cache<Pod>, eviction: Eviction, images: &Collector) -> Infallible {
-    if eviction.thresholds.is_empty() {
-        return std::future::pending().await;
-    }
-    pods.synced().await;
-    let mut keeper = Keeper { context, pods, eviction, images, state: State::default(), leaving: None };
-    let mut stalls = MemoryStalls::watch();
-    loop {
-        keeper.look().await;
-        tokio::select! {
-            biased;
-            () = stalls.next() => {}
-            () = tokio::time::sleep(PRESSURE_PERIOD) => {}
-        }
-    }
-}
-
-struct Keeper<'a> {
+/// Looks after one node.
+pub struct Keeper<'a> {
     context: Arc<Context>,
     pods: Cache<Pod>,
     eviction: Eviction,
@@ -65,7 +48,35 @@ struct Keeper<'a> {
     leaving: Option<(String, Timestamp)>,
 }
 
-impl Keeper<'_> {
+impl<'a> Keeper<'a> {
+    pub fn new(context: Arc<Context>, pods: Cache<Pod>, eviction: Eviction, images: &'a Collector) -> Self {
+        Keeper { context, pods, eviction, images, state: State::default(), leaving: None }
+    }
+
+    /// Before the Node is announced: one that said that all is well would get Pods, and fail them.
+    pub async fn begin(&mut self) {
+        if !self.eviction.thresholds.is_empty() {
+            self.judge().await;
+        }
+    }
+
+    /// Looks for ever.
+    pub async fn watch(mut self) -> Infallible {
+        if self.eviction.thresholds.is_empty() {
+            return std::future::pending().await;
+        }
+        self.pods.synced().await;
+        let mut stalls = MemoryStalls::watch();
+        loop {
+            self.look().await;
+            tokio::select! {
+                biased;
+                () = stalls.next() => {}
+                () = tokio::time::sleep(PRESSURE_PERIOD) => {}
+            }
+        }
+    }
+
     async fn look(&mut self) {
         let Some(scarce) = self.judge().await.scarce else { return };
         tracing::warn!(

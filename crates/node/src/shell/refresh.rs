@@ -18,7 +18,7 @@ use tokio::sync::watch;
 use super::context::Context;
 use super::pod_volumes::PodVolumes;
 use super::{atomic_files, authority, disk, sources};
-use crate::limits::{FILES_PERIOD, WRITE_RETRY_BASE, WRITE_RETRY_CAP};
+use crate::limits::{CLOCK_SET_BACK, FILES_PERIOD, WRITE_RETRY_BASE, WRITE_RETRY_CAP};
 use crate::resolve::projected::Origin;
 use crate::resolve::sources::{Sources, Wanted};
 use crate::resolve::token::{renewal, renewal_since};
@@ -86,9 +86,11 @@ pub async fn keep(context: Arc<Context>, mut updates: watch::Receiver<Option<Arc
 /// turn.
 async fn until(clock: &dyn Clock, due: Option<Timestamp>) {
     let Some(due) = due else { return std::future::pending().await };
-    let wait = Duration::try_from(due.duration_since(clock.now())).unwrap_or_default();
+    let begun = clock.now();
+    let wait = Duration::try_from(due.duration_since(begun)).unwrap_or_default();
     let shown = async {
-        while clock.now() < due {
+        // Tokens from before the clock was set back are refused as not valid yet.
+        while clock.now() < due && begun.duration_since(clock.now()) <= CLOCK_SET_BACK {
             tokio::time::sleep(CLOCK_LOOK_PERIOD).await;
         }
     };
@@ -143,7 +145,8 @@ fn written_due(context: &Context, pod: &Pod) -> Option<Timestamp> {
         // Only of volumes that are mounted. Not handed to another thread: the file is small, and mostly lies in memory.
         let content = path.is_dir().then(|| atomic_files::read(&path, &token.path).unwrap_or_default());
         if let Some(content) = content {
-            due = earliest(due, Some(renewal(&content).unwrap_or_else(|| context.clock.now())));
+            let now = context.clock.now();
+            due = earliest(due, Some(renewal(&content, now).unwrap_or(now)));
         }
     }
     due
@@ -187,5 +190,9 @@ mod tests {
         assert!(timeout(Duration::from_secs(5), &mut due).await.is_err());
         clock.0.store(1000, Ordering::Relaxed);
         assert!(timeout(Duration::from_secs(10), &mut due).await.is_ok(), "a clock that was set back holds nothing back");
+        let mut due = Box::pin(until(&clock, at(3885)));
+        assert!(timeout(CLOCK_LOOK_PERIOD, &mut due).await.is_err());
+        clock.0.store(0, Ordering::Relaxed);
+        assert!(timeout(2 * CLOCK_LOOK_PERIOD, &mut due).await.is_ok(), "and is a reason to look");
     }
 }

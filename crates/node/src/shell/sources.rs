@@ -97,7 +97,8 @@ fn good(context: &Context, pod: &Pod, wanted: &WantedToken) -> Option<Vec<u8>> {
     // Not handed to another thread: the file lies in memory, and is not there before the Pod's first start.
     let path = context.paths.files(pod.metadata.uid.as_deref().unwrap_or_default()).join(&wanted.volume);
     let content = atomic_files::read(&path, &wanted.path)?;
-    (renewal(&content)? > context.clock.now()).then_some(content)
+    let now = context.clock.now();
+    (renewal(&content, now)? > now).then_some(content)
 }
 
 /// A new token of the Pod's account, bound to the Pod.

@@ -23,6 +23,8 @@ pub struct RuntimeImage {
     pub working_dir: String,
     pub user: String,
     pub stop_signal: Option<String>,
+    /// It came from a registry, and the runtime does not need it itself.
+    pub dispensable: bool,
 }
 
 /// Images that the container runtime keeps itself.
@@ -67,6 +69,7 @@ fn described(image: wire::Image, info: &BTreeMap<String, String>) -> Result<Runt
     let info: Info = info.get("info").map(|text| serde_json::from_str(text)).transpose().map_err(unreadable)?.unwrap_or_default();
     let config = info.image_spec.config;
     Ok(RuntimeImage {
+        dispensable: !image.pinned && !image.repo_digests.is_empty(),
         references: image.repo_tags.into_iter().chain(image.repo_digests).collect(),
         id: image.id,
         size_bytes: image.size,

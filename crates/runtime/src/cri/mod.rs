@@ -472,8 +472,8 @@ impl CriRuntime {
     }
 }
 
-/// Where the runtime's socket is: `unix:///run/containerd/containerd.sock`.
+/// Where the runtime's socket is: `unix:///run/containerd/containerd.sock`, or only the path.
 pub fn socket(address: &str) -> Option<PathBuf> {
-    let path = PathBuf::from(address.strip_prefix("unix://")?);
+    let path = PathBuf::from(address.strip_prefix("unix://").unwrap_or(address));
     path.is_absolute().then_some(path)
 }

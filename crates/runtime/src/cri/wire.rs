@@ -501,6 +501,8 @@ pub struct Image {
     pub repo_digests: Vec<String>,
     #[prost(uint64, tag = "4")]
     pub size: u64,
+    #[prost(bool, tag = "8")]
+    pub pinned: bool,
 }
 
 #[derive(Clone, PartialEq, Message)]

@@ -161,9 +161,9 @@ impl Asked<'_> {
         Answer::Records(records.collect())
     }
 
-    /// `job-0.service.namespace.svc`: one endpoint of a headless Service.
+    /// `job-0.service.namespace.svc`: one endpoint of a Service. CoreDNS knows them also where it is not headless.
     fn endpoint(&self, namespace: &str, name: &str, wanted: &str) -> Answer {
-        let Some(service) = self.find(namespace, name).filter(|service| service.reach == Reach::Headless) else { return Answer::NoName };
+        let Some(service) = self.find(namespace, name) else { return Answer::NoName };
         let mut addresses: Vec<Ipv4Addr> =
             shown(service).filter(|endpoint| label(endpoint) == wanted).map(|endpoint| endpoint.address).collect();
         addresses.dedup();
@@ -174,9 +174,6 @@ impl Asked<'_> {
     fn reverse(&self, reversed: &str) -> Answer {
         let forward: Vec<&str> = reversed.rsplit('.').collect();
         let Ok(address) = forward.join(".").parse::<Ipv4Addr>() else { return Answer::NotOurs };
-        if !self.zone.services.contains(address) && !self.zone.pods.contains(address) {
-            return Answer::NotOurs;
-        }
         let mut names: Vec<String> = Vec::new();
         for ((namespace, name), service) in self.services {
             let own = format!("{name}.{namespace}.svc.{}", self.zone.domain);
@@ -193,8 +190,9 @@ impl Asked<'_> {
             names.push(format!("kubernetes.default.svc.{}", self.zone.domain));
         }
         names.dedup();
+        // Pods of other machines, or of CNI plugins, are in neither range.
         if names.is_empty() {
-            return Answer::NoName;
+            return if self.zone.services.contains(address) || self.zone.pods.contains(address) { Answer::NoName } else { Answer::NotOurs };
         }
         if self.kind != RecordType::PTR {
             return Answer::Records(vec![]);
@@ -242,6 +240,7 @@ mod tests {
                 service("redis", json!({"clusterIP": "10.96.0.9", "ports": [{"port": 6379, "name": "redis"}]})),
                 service("ring", json!({"clusterIP": "None", "ports": [{"port": 80, "name": "http"}]})),
                 service("all", json!({"clusterIP": "None", "publishNotReadyAddresses": true})),
+                service("far", json!({"clusterIP": "None"})),
                 service("idle", json!({"clusterIP": "None"})),
                 service("out", json!({"type": "ExternalName", "externalName": "db.example.com"})),
             ],
@@ -256,6 +255,8 @@ mod tests {
                         {"addresses": ["10.4.0.5"], "hostname": "job-2", "conditions": {"ready": false}}
                     ]),
                 ),
+                slice("redis", json!([]), json!([{"addresses": ["10.4.0.6"], "hostname": "first"}])),
+                slice("far", json!([]), json!([{"addresses": ["10.4.8.2"], "hostname": "job-3"}])),
                 slice("all", json!([]), json!([{"addresses": ["10.4.0.5"], "hostname": "job-2", "conditions": {"ready": false}}])),
             ],
         )
@@ -285,6 +286,7 @@ mod tests {
             ("redis.default.svc.cluster.local", RecordType::AAAA, ""),
             ("redis.other.svc.cluster.local", RecordType::A, "no name"),
             ("none.default.svc.cluster.local", RecordType::A, "no name"),
+            ("first.redis.default.svc.cluster.local", RecordType::A, "10.4.0.6"),
             ("x.redis.default.svc.cluster.local", RecordType::A, "no name"),
             ("_redis._tcp.redis.default.svc.cluster.local", RecordType::SRV, "0 100 6379 redis.default.svc.cluster.local."),
             ("redis.default.svc.cluster.local", RecordType::SRV, "0 100 6379 redis.default.svc.cluster.local."),
@@ -316,6 +318,7 @@ mod tests {
             ("9.0.96.10.in-addr.arpa", RecordType::PTR, "redis.default.svc.cluster.local."),
             ("1.0.96.10.in-addr.arpa", RecordType::PTR, "kubernetes.default.svc.cluster.local."),
             ("2.0.4.10.in-addr.arpa", RecordType::PTR, "job-0.ring.default.svc.cluster.local."),
+            ("2.8.4.10.in-addr.arpa", RecordType::PTR, "job-3.far.default.svc.cluster.local."),
             ("77.0.4.10.in-addr.arpa", RecordType::PTR, "no name"),
             ("1.2.0.192.in-addr.arpa", RecordType::PTR, "not ours"),
         ];

@@ -4,10 +4,11 @@
 //! other resolvers and `DNS_CONNECTIONS` TCP connections at a time; all of them for one Pod.
 
 use std::io;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr, SocketAddrV4};
 use std::sync::Arc;
 
 use hickory_proto::op::ResponseCode;
+use piecework_runtime::forwarding::{Protocol, Virtual};
 use piecework_runtime::pod_side;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
@@ -35,10 +36,27 @@ pub struct Bound {
     tcp: TcpListener,
 }
 
-/// Takes the address; an error says that somebody else has it.
+/// Takes port 53 of the address. Where a resolver of the machine has it, any ports do: `Bound::detours` must lead to them.
 pub async fn bind(address: Ipv4Addr) -> io::Result<Bound> {
-    let place = SocketAddr::from((address, PORT));
-    Ok(Bound { udp: pod_side::receive(place).await?, tcp: pod_side::listen(place).await? })
+    let at = async |port| {
+        let place = SocketAddr::from((address, port));
+        Ok(Bound { udp: pod_side::receive(place).await?, tcp: pod_side::listen(place).await? })
+    };
+    match at(PORT).await {
+        Err(_) => at(0).await,
+        bound => bound,
+    }
+}
+
+impl Bound {
+    /// Where Pods ask, and where that has to end if it is not the same.
+    pub fn detours(&self) -> Vec<(Virtual, SocketAddrV4)> {
+        let detour = |(protocol, bound): (Protocol, io::Result<SocketAddr>)| match bound {
+            Ok(SocketAddr::V4(bound)) if bound.port() != PORT => Some((Virtual { address: *bound.ip(), protocol, port: PORT }, bound)),
+            _ => None,
+        };
+        [(Protocol::Udp, self.udp.local_addr()), (Protocol::Tcp, self.tcp.local_addr())].into_iter().filter_map(detour).collect()
+    }
 }
 
 /// The server of one node.

@@ -4,8 +4,9 @@
 //! longer than `DNS_UPSTREAM_TIMEOUT` each; a response to another question.
 
 use std::io;
-use std::net::{IpAddr, SocketAddr};
+use std::net::{SocketAddr, SocketAddrV6};
 
+use piecework_runtime::resolver;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpStream, UdpSocket};
 use tokio::time::timeout;
@@ -22,8 +23,16 @@ const REFUSALS: [u8; 3] = [2, 4, 5];
 
 /// The servers of a `resolv.conf`, the first few.
 pub fn servers(text: &str) -> Vec<SocketAddr> {
-    let names = text.lines().filter_map(|line| line.trim().strip_prefix("nameserver")).map(str::trim);
-    names.filter_map(|name| name.parse::<IpAddr>().ok()).take(DNS_UPSTREAMS).map(|address| SocketAddr::new(address, PORT)).collect()
+    let server = |name: &str| match name.split_once('%') {
+        // A router's address on one link.
+        Some((address, link)) => {
+            let index = || std::fs::read_to_string(format!("/sys/class/net/{link}/ifindex")).ok()?.trim().parse().ok();
+            let scope = link.parse().ok().or_else(index)?;
+            Some(SocketAddrV6::new(address.parse().ok()?, PORT, 0, scope).into())
+        }
+        None => Some(SocketAddr::new(name.parse().ok()?, PORT)),
+    };
+    text.lines().filter_map(resolver::server).filter_map(server).take(DNS_UPSTREAMS).collect()
 }
 
 /// The first response of any of the servers, asked one after the other. After a refusal the next one is asked, as resolvers do: Pods know
@@ -84,6 +93,8 @@ mod tests {
         let seen: Vec<String> = servers(text).iter().map(ToString::to_string).collect();
         assert_eq!(seen, ["127.0.0.53:53", "[fd00::1]:53", "192.0.2.1:53"]);
         assert_eq!(servers(""), []);
+        let seen: Vec<String> = servers("nameserver 192.0.2.1 # near\nnameserver fe80::1%lo\n").iter().map(ToString::to_string).collect();
+        assert_eq!(seen, ["192.0.2.1:53", "[fe80::1%1]:53"]);
     }
 
     #[tokio::test]

@@ -27,6 +27,7 @@ use crate::pod::attempt::AttemptState;
 use crate::pod::join::join;
 use crate::pod::observed::{Evicted, Observation, Observed, Refused, Sandbox};
 use crate::pod::record::Record;
+use crate::pod::set_back;
 use crate::pod::spec;
 use crate::pod::step::{step, step_in_silence};
 use crate::resolve::supported::unsupported_field;
@@ -220,6 +221,7 @@ impl Worker {
     /// Begins everything that is due. Out: the time of the next look, and whether anything is to be done now.
     fn act(&mut self) -> (Option<Instant>, bool) {
         let now = self.context.clock.now();
+        set_back::adjust(&mut self.observed, now);
         let instant = Instant::now();
         let pod = self.desired.newest();
         let mut wake: Option<Instant> = None;

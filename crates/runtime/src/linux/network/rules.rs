@@ -62,6 +62,7 @@ pub fn install(place: Place<'_>, forwarding: &Forwarding) -> String {
          add rule ip {table} prerouting iifname \"{bridge}\" ip daddr . meta l4proto . th dport vmap @services\n\
          add rule ip {table} prerouting fib daddr type local jump to_host\n\
          add chain ip {table} output {{ type nat hook output priority -100; policy accept; }}\n\
+         add rule ip {table} output ip daddr {gateway} ip daddr . meta l4proto . th dport vmap @services\n\
          add rule ip {table} output fib daddr type local jump to_host\n\
          add chain ip {table} postrouting {{ type nat hook postrouting priority 100; policy accept; }}\n\
          add rule ip {table} postrouting oifname != \"lo\" ip saddr . ip daddr @itself masquerade\n\
