@@ -20,17 +20,19 @@ use piecework_join::{Membership, Trust, connection::Server};
 use piecework_node::{limits::DEFAULT_MAX_PODS, network::ClusterNetwork, registration::Registration};
 use tokio::sync::{oneshot, watch};
 
-use crate::{arguments::AgentOptions, containers::Containers, data_directory, house::ended, plan::node_name, signals};
+use crate::{arguments::AgentOptions, containers::Containers, data_directory, house::ended, node_directory, plan::node_name, signals};
 
 pub async fn main(options: AgentOptions) -> anyhow::Result<()> {
     let mut shutdown = signals::shutdown()?;
     piecework_runtime::check_privileges()?;
     let state = data_directory::prepare(options.data_dir.clone())?;
     let server = Server::parse(&options.server).map_err(anyhow::Error::msg).context("--server")?;
-    let name = options.node_name.clone().unwrap_or_else(node_name);
+    let name = options.node_name.clone().or_else(|| node_directory::kept_name(&state)).unwrap_or_else(node_name);
     let clock: Arc<dyn Clock> = Arc::new(SystemClock);
     // Before anything is asked of the server: two agents in one directory would be one node twice.
+    let _lock = node_directory::lock(&state).await?;
     let wish = &options.node;
+    node_directory::claim(&state, &node_directory::Owner { node: &name, cluster: "", runtime: &wish.runtime })?;
     let containers =
         Containers::open(&wish.runtime, &state, &state.join("images"), wish.mirrors(), wish.allow_host_image, wish.cni()).await?;
 

@@ -229,7 +229,7 @@ pub struct ControllersOptions {
     /// How to reach the API server.
     #[arg(long, value_name = "FILE")]
     pub kubeconfig: PathBuf,
-    /// Contend for the Lease kube-system/piecework-controllers, so that of several processes one works.
+    /// Contend for a Lease in kube-system, so that of several processes one works.
     #[arg(long, value_name = "BOOL", default_value_t = true, action = clap::ArgAction::Set)]
     pub leader_elect: bool,
     #[command(flatten)]
@@ -271,11 +271,12 @@ fn parse_certificate_name(text: &str) -> Result<String, String> {
     if text.parse::<IpAddr>().is_ok() {
         return Ok(text.to_owned());
     }
-    parse_node_name(text.strip_prefix("*.").unwrap_or(text)).map(|_| text.to_owned())
+    names::dns_subdomain(text.strip_prefix("*.").unwrap_or(text)).into_iter().next().map_or_else(|| Ok(text.to_owned()), Err)
 }
 
+/// It is also the value of the label `kubernetes.io/hostname`.
 fn parse_node_name(text: &str) -> Result<String, String> {
-    match names::dns_subdomain(text).into_iter().next() {
+    match names::dns_subdomain(text).into_iter().chain(names::label_value(text)).next() {
         Some(wrong) => Err(wrong),
         None => Ok(text.to_owned()),
     }

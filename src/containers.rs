@@ -71,7 +71,12 @@ impl Containers {
                 // What an earlier process was allowed counts no more.
                 HostImage::unmount(&mounted).with_context(|| format!("unmount {}", mounted.display()))?;
                 if host_image {
-                    let private = [std::fs::canonicalize(state)?, std::fs::canonicalize(store)?];
+                    // For `piecework run`, the first is only a part of the data directory, which may be a server's as well.
+                    let private = [
+                        std::fs::canonicalize(state)?,
+                        std::fs::canonicalize(store)?,
+                        std::fs::canonicalize(store.parent().unwrap_or(store))?,
+                    ];
                     images = images.with_host(HostImage::mount(&mounted, &private.each_ref().map(PathBuf::as_path))?);
                 }
                 let host_image = host_image.then_some(mounted);

@@ -1,13 +1,18 @@
 //! Where a server keeps its state, and the one-line errors when it cannot.
 //!
-//! In: the `--data-dir` option and the environment. Out: an existing directory of mode 0700. Never: opens what is inside.
+//! In: the `--data-dir` option and the environment. Out: an existing directory of mode 0700. Never: opens what is inside;
+//! takes `/tmp` from everybody else.
 
 use std::{
     fs,
+    os::unix::fs::MetadataExt,
     path::{Path, PathBuf},
 };
 
 use anyhow::{Context, bail};
+
+/// The bit in the mode of `/tmp` and its like.
+const STICKY: u32 = 0o1000;
 
 /// `/var/lib/piecework` as root, else `$XDG_DATA_HOME/piecework` (or `~/.local/share/piecework`).
 pub fn default_path() -> anyhow::Result<PathBuf> {
@@ -26,17 +31,40 @@ pub fn is_root() -> bool {
     nix::unistd::geteuid().is_root()
 }
 
-/// Makes the directory (0700) if it is missing and checks that it can be written. An existing one is narrowed to 0700.
+/// Makes the directory (0700) if it is missing and checks that it can be written. An existing one is narrowed to 0700, unless it is
+/// plainly somebody else's.
 pub fn prepare(path: Option<PathBuf>) -> anyhow::Result<PathBuf> {
     let path = match path {
         Some(path) => path,
         None => default_path()?,
     };
     let advice = || format!("cannot use data directory {}: name a writable one with --data-dir", path.display());
+    if let Some(why) = objection(&path) {
+        bail!("cannot use data directory {}: {why}", path.display());
+    }
     piecework_private_file::make_directory(&path).with_context(advice)?;
     let path = path.canonicalize().with_context(advice)?;
     check_writable(&path).with_context(advice)?;
     Ok(path)
+}
+
+/// Why a directory that exists is not to be taken.
+fn objection(path: &Path) -> Option<String> {
+    let mode = fs::metadata(path).ok()?.mode();
+    let own = ["store", "pki", "images", "node"].iter().find_map(|name| fs::metadata(path.join(name)).ok().filter(|_| is_own(path)));
+    if let Some(own) = own {
+        // Files of root would lock its user out, and root does not see the user's containers.
+        let owner = own.uid();
+        return (owner != nix::unistd::geteuid().as_raw())
+            .then(|| format!("it is that of user {owner}: be that user, or name another --data-dir"));
+    }
+    let is_foreign = |entry: fs::DirEntry| entry.path().is_dir() && entry.file_name() != "lost+found";
+    let is_shared = mode & STICKY != 0 || (mode & 0o077 != 0 && fs::read_dir(path).ok()?.flatten().any(is_foreign));
+    is_shared.then(|| "others use it, and would be locked out: name a new directory in it with --data-dir".to_owned())
+}
+
+fn is_own(path: &Path) -> bool {
+    ["instance", "store/store.lock", "pki/pki", "images/content.lock"].iter().any(|name| path.join(name).exists())
 }
 
 fn check_writable(path: &Path) -> std::io::Result<()> {
@@ -77,6 +105,26 @@ mod tests {
         fs::set_permissions(&fresh, fs::Permissions::from_mode(0o755)).unwrap();
         prepare(Some(fresh.clone())).unwrap();
         assert_eq!(fs::metadata(&fresh).unwrap().permissions().mode() & 0o777, 0o700);
+    }
+
+    #[test]
+    fn a_directory_of_others_stays_as_it_is() {
+        // (mode, what is in it, whether it is taken)
+        let rows = [
+            (0o1777, "", false),
+            (0o755, "lib", false),
+            (0o755, "images", false),
+            (0o755, "lost+found", true),
+            (0o755, "pki/pki", true),
+            (0o700, "lib", true),
+        ];
+        for (mode, inside, taken) in rows {
+            let directory = tempfile::tempdir().unwrap();
+            fs::create_dir_all(directory.path().join(inside)).unwrap();
+            fs::set_permissions(directory.path(), fs::Permissions::from_mode(mode)).unwrap();
+            assert_eq!(prepare(Some(directory.path().to_owned())).is_ok(), taken, "{mode:o} {inside}");
+            assert_eq!(fs::metadata(directory.path()).unwrap().mode() & 0o7777, if taken { 0o700 } else { mode });
+        }
     }
 
     #[test]

@@ -43,7 +43,7 @@ impl Ephemeral {
     }
 
     pub fn remove(self) -> anyhow::Result<()> {
-        self.directory.close().context("remove the ephemeral server's directory")
+        piecework_removal::remove_tree(self.path()).context("remove the ephemeral server's directory")
     }
 }
 

@@ -12,6 +12,7 @@ use std::{
 };
 
 use anyhow::{Context, bail};
+use k8s_openapi::api::core::v1::Namespace;
 use piecework_api::cluster_ip;
 use piecework_apiserver::{
     ApiServer, AuditLog, Identity, StaticTokens,
@@ -39,6 +40,7 @@ use crate::{
     containers::Containers,
     data_directory,
     kubeconfig::ADMINISTRATOR,
+    node_directory::{self, Owner},
     plan::{Plan, node_name},
     store::StorePlan,
 };
@@ -56,6 +58,8 @@ pub struct House {
     apiserver: ApiServer,
     containers: Option<Containers>,
     node_data: PathBuf,
+    /// Of the data directory, while an agent works in it.
+    _lock: Option<std::fs::File>,
     stop_agent: watch::Sender<bool>,
     stop_api: watch::Sender<bool>,
     agent: Option<JoinHandle<Result<(), piecework_node::Error>>>,
@@ -67,17 +71,23 @@ pub struct House {
 
 impl House {
     pub async fn start(mut plan: Plan) -> anyhow::Result<Self> {
+        let mut lock = None;
         if plan.agent {
             piecework_runtime::check_privileges()?;
+            lock = Some(node_directory::lock(&plan.state).await?);
         }
         let shared = matches!(plan.store, StorePlan::Etcd(_));
-        let store = plan.store.clone().open(&plan.state).await?;
+        let store =
+            plan.store.clone().within(crate::memory_limit::of(plan.memory_limit).map(|limit| limit.bytes)).open(&plan.state).await?;
         let listener = bind(plan.listen).await?;
         let address = listener.local_addr()?;
         let directory = plan.state.join("pki");
         let pki = if shared { Pki::open_shared(&directory, &*store).await } else { Pki::open(&directory) };
         let pki = pki.context("certificates")?;
         let apiserver = start_apiserver(&plan, store, address, &pki).await?;
+        if plan.agent {
+            claim_directory(&plan, &apiserver).await?;
+        }
         let service_range = cluster_ip::range().parse().map_err(anyhow::Error::msg)?;
         let cluster = ClusterNetwork { api: address, service_range };
         let node_ip = plan.node_ip.unwrap_or_else(|| node_address(address.ip()));
@@ -123,6 +133,7 @@ impl House {
             kubeconfig,
             apiserver,
             containers: None,
+            _lock: lock,
             node_data: plan.state.join("node"),
             stop_agent,
             stop_api,
@@ -258,6 +269,14 @@ fn reserved(names: &[String], node_name: Option<&str>, listens: IpAddr) -> Vec<S
     names.iter().filter(|name| !shared(name)).cloned().chain(["localhost".to_owned()]).chain(loopback).collect()
 }
 
+/// Before anybody is served, and before a controller works.
+async fn claim_directory(plan: &Plan, apiserver: &ApiServer) -> anyhow::Result<()> {
+    // Backups and copies of a store have the same one.
+    let namespaces = kube::Api::<Namespace>::all(client(apiserver, "system:piecework:server"));
+    let cluster = namespaces.get("kube-system").await.context("read the namespace kube-system")?.metadata.uid.unwrap_or_default();
+    node_directory::claim(&plan.state, &Owner { node: &plan.node_name, cluster: &cluster, runtime: &plan.runtime })
+}
+
 async fn start_apiserver(plan: &Plan, store: Arc<dyn Store>, address: SocketAddr, pki: &Pki) -> anyhow::Result<ApiServer> {
     let kubelet_client = pki.client_config("system:piecework:apiserver", &["system:masters"])?;
     let options = piecework_apiserver::Options { store, advertise: address.to_string(), kubelet_client, token_key: pki.token_key()? };
@@ -297,7 +316,7 @@ fn start_controllers(
     if !shared {
         return (tokio::spawn(piecework_controllers::run(client, clock, options)), None);
     }
-    let candidate = piecework_controllers::candidate(&client, clock.clone(), process_identity());
+    let candidate = piecework_controllers::candidate(&client, &options.scope, clock.clone(), process_identity());
     let elector = Arc::new(candidate.with_timing(piecework_controllers::SERVER_TIMING));
     let own = elector.clone();
     (tokio::spawn(async move { piecework_controllers::run_elected(&own, client, clock, options).await }), Some(elector))

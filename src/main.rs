@@ -17,6 +17,7 @@ mod image;
 mod kubeconfig;
 mod log_queue;
 mod memory_limit;
+mod node_directory;
 mod node_options;
 mod plan;
 mod program_text;

@@ -121,7 +121,8 @@ mod tests {
     fn runtimes() {
         assert_eq!(parse_runtime("embedded"), Ok(RuntimeChoice::Own));
         assert_eq!(parse_runtime("cri=unix:///run/c.sock"), Ok(RuntimeChoice::Cri("/run/c.sock".into())));
-        for text in ["", "containerd", "cri=", "cri=/run/c.sock", "cri=unix://c.sock"] {
+        assert_eq!(parse_runtime("cri=/run/c.sock"), Ok(RuntimeChoice::Cri("/run/c.sock".into())));
+        for text in ["", "containerd", "cri=", "cri=c.sock", "cri=unix://c.sock"] {
             assert!(parse_runtime(text).is_err(), "{text}");
         }
     }

@@ -78,11 +78,15 @@ impl Plan {
     }
 }
 
-/// The machine's name as a Node name: lower case, and only what a DNS subdomain may hold.
+/// The machine's name as a Node name: lower case, and only what a DNS subdomain and a label's value may hold.
 pub fn node_name() -> String {
     let host = nix::unistd::gethostname().ok().and_then(|name| name.into_string().ok()).unwrap_or_default();
-    let name: String =
-        host.to_ascii_lowercase().chars().map(|c| if c.is_ascii_alphanumeric() || c == '-' || c == '.' { c } else { '-' }).collect();
+    let name: String = host
+        .to_ascii_lowercase()
+        .chars()
+        .take(piecework_api::names::LABEL_BYTES)
+        .map(|c| if c.is_ascii_alphanumeric() || c == '-' || c == '.' { c } else { '-' })
+        .collect();
     let name = name.trim_matches(|c: char| !c.is_ascii_alphanumeric());
     if name.is_empty() { "localhost".into() } else { name.into() }
 }

@@ -18,6 +18,7 @@ pub async fn main(options: ServerOptions) -> anyhow::Result<()> {
     let mut shutdown = signals::shutdown()?;
     let state = data_directory::prepare(options.data_dir)?;
     let store = options.store.plan("")?;
+    let name = options.node_name.or_else(|| crate::node_directory::kept_name(&state)).unwrap_or_else(node_name);
     let plan = Plan {
         images: state.join("images"),
         state,
@@ -31,7 +32,7 @@ pub async fn main(options: ServerOptions) -> anyhow::Result<()> {
             node_monitor_period: options.node_monitor_period,
             ..controller_options(&options.jobs)
         }),
-        node_name: options.node_name.unwrap_or_else(node_name),
+        node_name: name,
         audit_log: options.audit_log,
         tokens: options.token_auth_file,
         mirrors: options.node.mirrors(),

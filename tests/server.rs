@@ -71,6 +71,25 @@ fn a_data_directory_in_use_is_one_line() {
 }
 
 #[test]
+fn the_pods_of_a_directory_stay_those_of_its_node() {
+    let directory = tempfile::tempdir().unwrap();
+    let data = directory.path().join("data");
+    import_busybox(&data);
+    let mut server = Server::start_in(&data, &["--node-name=first"]);
+    let k = Kubectl::new(&newest_kubectl(), &server, "default");
+    k.apply(&job("done", "", "Never", "echo kept"));
+    k.wait("condition=complete", "job/done");
+    let second = Command::new(PIECEWORK).args(["agent", "--server", &server.url, "--data-dir"]).arg(&data).output().unwrap();
+    assert!(text(&second).contains("in use by another server or agent"), "{}", text(&second));
+    server.kill();
+    let said = refusal(&["--data-dir", data.to_str().unwrap(), "--listen", "127.0.0.1:0", "--node-name=second"], None);
+    assert!(said.contains("--node-name first"), "{said}");
+    // As after a change of the host name.
+    let server = Server::start_in(&data, &[]);
+    assert_eq!(Kubectl::new(&newest_kubectl(), &server, "default").ok(&["logs", "job/done"]), "kept\n");
+}
+
+#[test]
 fn missing_privileges_are_one_line() {
     assert!(fixture::is_root(), "this test drops privileges: run it as root");
     let directory = reachable_by_all();

@@ -1,0 +1,129 @@
+//! Whose Pods those in a data directory are. An agent removes every Pod there that its API server does not name.
+//!
+//! In: the data directory, a node's name, cluster and runtime. Out: a lock; the name that the node had. Never: two agents in one
+//! directory; an agent of another node, cluster or runtime while Pods are there.
+
+use std::{
+    fs::{self, File, TryLockError},
+    path::Path,
+    time::Duration,
+};
+
+use anyhow::{Context, bail};
+
+use crate::node_options::RuntimeChoice;
+
+/// Its lock says that an agent works in the directory.
+const LOCK: &str = "agent.lock";
+/// The parts of an `Owner`, a line each.
+const OWNER: &str = "node-owner";
+/// How often a lock is tried again before it counts as another agent's: a child of one that was just killed may have it for a moment.
+const AGENT_LOCK_RETRIES: u32 = 40;
+/// Time between two such tries.
+const AGENT_LOCK_RETRY_DELAY: Duration = Duration::from_millis(25);
+
+/// The name that the node had, while Pods or volumes depend on it. Host names change.
+pub fn kept_name(state: &Path) -> Option<String> {
+    recorded(state).lines().next().filter(|_| has_pods(state) || has_entries(&state.join("volumes"))).map(str::to_owned)
+}
+
+/// Whose Pods those in a directory are.
+pub struct Owner<'a> {
+    pub node: &'a str,
+    /// Of a server, whose store may be another one; an agent knows its cluster by the authority.
+    pub cluster: &'a str,
+    pub runtime: &'a RuntimeChoice,
+}
+
+/// Notes the owner. Call it with the lock.
+///
+/// # Errors
+/// One line that says whose the directory is, and what to do.
+pub fn claim(state: &Path, owner: &Owner<'_>) -> anyhow::Result<()> {
+    let runtime = match owner.runtime {
+        // It notices by itself when it was moved.
+        RuntimeChoice::Own => "embedded".to_owned(),
+        RuntimeChoice::Cri(_) => format!("cri, in {:?}", state.as_os_str()),
+    };
+    let (path, before) = (state.join(OWNER), recorded(state));
+    let whose = match before.lines().collect::<Vec<_>>()[..] {
+        [node, ..] if node != owner.node => Some(format!("the node {node}: start with --node-name {node}")),
+        [_, cluster, _] if cluster != owner.cluster => Some("another cluster: start as before (--store, --etcd-prefix)".to_owned()),
+        [_, _, other] if other != runtime => Some(format!("another runtime ({other}): start as before (--runtime) and delete them")),
+        [] => None,
+        _ => return Ok(()),
+    };
+    if let Some(whose) = whose.filter(|_| has_pods(state)) {
+        bail!("{} holds Pods of {whose}, or remove {} to give them up", state.display(), path.display());
+    }
+    // Not synced, as every `piecework run` comes here: without it the next start only checks less.
+    if let Err(error) = fs::write(&path, format!("{}\n{}\n{runtime}\n", owner.node, owner.cluster)) {
+        tracing::warn!(%error, "{} was not written", path.display());
+    }
+    Ok(())
+}
+
+/// Empty also where a loss of power has left half of it, or zeros.
+fn recorded(state: &Path) -> String {
+    fs::read_to_string(state.join(OWNER)).ok().filter(|text| text.ends_with('\n') && text.lines().count() == 3).unwrap_or_default()
+}
+
+/// Makes the directory this process's for as long as the file is open.
+///
+/// # Errors
+/// One line, when it is another's.
+pub async fn lock(state: &Path) -> anyhow::Result<File> {
+    let path = state.join(LOCK);
+    let file = File::options().append(true).create(true).open(&path).with_context(|| format!("open {}", path.display()))?;
+    for _ in 0..AGENT_LOCK_RETRIES {
+        match file.try_lock() {
+            Ok(()) => return Ok(file),
+            Err(TryLockError::WouldBlock) => tokio::time::sleep(AGENT_LOCK_RETRY_DELAY).await,
+            Err(TryLockError::Error(error)) => return Err(error).with_context(|| format!("lock {}", path.display())),
+        }
+    }
+    bail!("{} is in use by another server or agent: give this one a --data-dir of its own", state.display())
+}
+
+/// Logs come with a Pod's first container, and go last.
+fn has_pods(state: &Path) -> bool {
+    has_entries(&state.join("node").join("logs"))
+}
+
+fn has_entries(directory: &Path) -> bool {
+    fs::read_dir(directory).is_ok_and(|mut entries| entries.next().is_some())
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_directory_has_one_agent() {
+        let directory = tempfile::tempdir().unwrap();
+        let first = lock(directory.path()).await.unwrap();
+        assert!(lock(directory.path()).await.unwrap_err().to_string().contains("in use"));
+        drop(first);
+        lock(directory.path()).await.unwrap();
+    }
+
+    #[test]
+    fn a_directory_changes_hands_only_without_pods() {
+        let directory = tempfile::tempdir().unwrap();
+        let (state, own, cri) = (directory.path(), RuntimeChoice::Own, RuntimeChoice::Cri("/s".into()));
+        let claimed = |node, cluster, runtime| claim(state, &Owner { node, cluster, runtime }).map_err(|error| error.to_string());
+        claimed("a", "1", &cri).unwrap();
+        assert_eq!(kept_name(state), None);
+        claimed("b", "", &own).unwrap();
+
+        fs::create_dir_all(state.join("node/logs/default_p_uid")).unwrap();
+        assert_eq!(kept_name(state).as_deref(), Some("b"));
+        assert!(claimed("a", "", &own).unwrap_err().contains("--node-name b"));
+        assert!(claimed("b", "1", &own).unwrap_err().contains("another cluster"));
+        assert!(claimed("b", "", &cri).unwrap_err().contains("another runtime (embedded)"));
+        claimed("b", "", &own).unwrap();
+        fs::write(state.join(OWNER), [0; 4]).unwrap();
+        claimed("a", "1", &cri).unwrap();
+    }
+}
