@@ -12,6 +12,9 @@ spec:
     command: ["redis-server", "--protected-mode", "no"]
     ports:
     - containerPort: 6379
+    readinessProbe:
+      tcpSocket: {port: 6379}
+      periodSeconds: 1
 ---
 apiVersion: v1
 kind: Service
