@@ -13,6 +13,8 @@ use anyhow::{Context, bail};
 
 /// The bit in the mode of `/tmp` and its like.
 const STICKY: u32 = 0o1000;
+/// What may be there before the first start: of the filesystem, of a restoration, seccomp profiles.
+const PREPARED: [&str; 3] = ["lost+found", "volumes", "node"];
 
 /// `/var/lib/piecework` as root, else `$XDG_DATA_HOME/piecework` (or `~/.local/share/piecework`).
 pub fn default_path() -> anyhow::Result<PathBuf> {
@@ -58,9 +60,9 @@ fn objection(path: &Path) -> Option<String> {
         return (owner != nix::unistd::geteuid().as_raw())
             .then(|| format!("it is that of user {owner}: be that user, or name another --data-dir"));
     }
-    let is_foreign = |entry: fs::DirEntry| entry.path().is_dir() && entry.file_name() != "lost+found";
+    let is_foreign = |entry: fs::DirEntry| entry.path().is_dir() && !PREPARED.iter().any(|name| entry.file_name() == *name);
     let is_shared = mode & STICKY != 0 || (mode & 0o077 != 0 && fs::read_dir(path).ok()?.flatten().any(is_foreign));
-    is_shared.then(|| "others use it, and would be locked out: name a new directory in it with --data-dir".to_owned())
+    is_shared.then(|| "others use it, and would be locked out: name a new directory in it with --data-dir, or `chmod 700` it if it is piecework's alone".to_owned())
 }
 
 fn is_own(path: &Path) -> bool {
@@ -114,7 +116,7 @@ mod tests {
             (0o1777, "", false),
             (0o755, "lib", false),
             (0o755, "images", false),
-            (0o755, "lost+found", true),
+            (0o755, "volumes", true),
             (0o755, "pki/pki", true),
             (0o700, "lib", true),
         ];

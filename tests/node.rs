@@ -263,15 +263,16 @@ fn the_machine_has_a_resolver_and_routes() {
         eprintln!("skipped: containers need root");
         return;
     }
-    // Of this thread, and of what it starts.
+    let directory = tempfile::Builder::new().prefix("piecework-test-").tempdir().unwrap();
+    let data = directory.path().join("data");
+    fixture::import_busybox(&data);
+    // Of this thread, and of what it starts: from here on no package can be had.
     nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNET).unwrap();
     let network = "ip link set lo up; ip link add one type veth peer name two; ip link set one up; ip link set two up; \
                    ip address add 192.0.2.1/24 dev one; ip route add 10.250.0.0/22 via 192.0.2.2 proto 112";
     assert!(Command::new("sh").args(["-ec", network]).status().unwrap().success());
     let _taken = (std::net::UdpSocket::bind("0.0.0.0:53").unwrap(), std::net::TcpListener::bind("0.0.0.0:53").unwrap());
-    let directory = tempfile::Builder::new().prefix("piecework-test-").tempdir().unwrap();
-    fixture::import_busybox(directory.path());
-    let server = Server::start_in(directory.path(), &[]);
+    let server = Server::start_in(&data, &[]);
     let k = Kubectl::new(&newest_kubectl(), &server, "names");
     for (name, network) in [("asks", ""), ("on-host", "hostNetwork: true\n      dnsPolicy: ClusterFirstWithHostNet\n      ")] {
         let job = fixture::job(name, "", "Never", "nslookup -type=a kubernetes.default.svc.cluster.local | grep 10.96.0.1");

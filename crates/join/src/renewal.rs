@@ -17,6 +17,8 @@ use crate::{
 /// Ends only when dropped.
 pub(crate) async fn keep(membership: &Membership, purpose: Purpose, current: &Current) -> Infallible {
     let mut backoff = Backoff::new(RetryLimits { base: limits::RETRY_BASE, cap: limits::RETRY_CAP });
+    // What is thought of the serving certificate depends on it.
+    let mut own = membership.own.subscribe();
     loop {
         if let Some(identity) = current.get()
             && !is_early(membership, purpose, &identity).await
@@ -24,7 +26,7 @@ pub(crate) async fn keep(membership: &Membership, purpose: Purpose, current: &Cu
             let due = identity.renew_at(limits::RENEWAL_PERCENT);
             let left = Duration::try_from(due.duration_since(membership.clock.now())).unwrap_or(Duration::ZERO);
             if !left.is_zero() {
-                tokio::time::sleep(left.min(limits::LOOK_AGAIN)).await;
+                let _ = tokio::time::timeout(left.min(limits::LOOK_AGAIN), own.changed()).await;
                 continue;
             }
         }
