@@ -11,10 +11,9 @@ use std::{
 
 use anyhow::{Context, bail};
 
-/// The bit in the mode of `/tmp` and its like.
-const STICKY: u32 = 0o1000;
-/// What may be there before the first start: of the filesystem, of a restoration, seccomp profiles.
-const PREPARED: [&str; 3] = ["lost+found", "volumes", "node"];
+/// Directories that all users and services of a machine need.
+const SHARED: [&str; 14] =
+    ["/", "/dev/shm", "/etc", "/home", "/opt", "/run", "/srv", "/tmp", "/usr", "/usr/local", "/var", "/var/cache", "/var/lib", "/var/tmp"];
 
 /// `/var/lib/piecework` as root, else `$XDG_DATA_HOME/piecework` (or `~/.local/share/piecework`).
 pub fn default_path() -> anyhow::Result<PathBuf> {
@@ -52,21 +51,13 @@ pub fn prepare(path: Option<PathBuf>) -> anyhow::Result<PathBuf> {
 
 /// Why a directory that exists is not to be taken.
 fn objection(path: &Path) -> Option<String> {
-    let mode = fs::metadata(path).ok()?.mode();
-    let own = ["store", "pki", "images", "node"].iter().find_map(|name| fs::metadata(path.join(name)).ok().filter(|_| is_own(path)));
-    if let Some(own) = own {
-        // Files of root would lock its user out, and root does not see the user's containers.
-        let owner = own.uid();
-        return (owner != nix::unistd::geteuid().as_raw())
-            .then(|| format!("it is that of user {owner}: be that user, or name another --data-dir"));
+    let path = path.canonicalize().ok()?;
+    if SHARED.iter().any(|shared| path == Path::new(shared)) {
+        return Some("others use it, and would be locked out: name a new directory in it with --data-dir".to_owned());
     }
-    let is_foreign = |entry: fs::DirEntry| entry.path().is_dir() && !PREPARED.iter().any(|name| entry.file_name() == *name);
-    let is_shared = mode & STICKY != 0 || (mode & 0o077 != 0 && fs::read_dir(path).ok()?.flatten().any(is_foreign));
-    is_shared.then(|| "others use it, and would be locked out: name a new directory in it with --data-dir, or `chmod 700` it if it is piecework's alone".to_owned())
-}
-
-fn is_own(path: &Path) -> bool {
-    ["instance", "store/store.lock", "pki/pki", "images/content.lock"].iter().any(|name| path.join(name).exists())
+    // Files of root would lock its user out, and root does not see the user's containers.
+    let owner = ["instance", "images/content.lock"].iter().find_map(|own| fs::metadata(path.join(own)).ok())?.uid();
+    (owner != nix::unistd::geteuid().as_raw()).then(|| format!("it is that of user {owner}: be that user, or name another --data-dir"))
 }
 
 fn check_writable(path: &Path) -> std::io::Result<()> {
@@ -110,22 +101,16 @@ mod tests {
     }
 
     #[test]
-    fn a_directory_of_others_stays_as_it_is() {
-        // (mode, what is in it, whether it is taken)
-        let rows = [
-            (0o1777, "", false),
-            (0o755, "lib", false),
-            (0o755, "images", false),
-            (0o755, "volumes", true),
-            (0o755, "pki/pki", true),
-            (0o700, "lib", true),
-        ];
-        for (mode, inside, taken) in rows {
-            let directory = tempfile::tempdir().unwrap();
-            fs::create_dir_all(directory.path().join(inside)).unwrap();
-            fs::set_permissions(directory.path(), fs::Permissions::from_mode(mode)).unwrap();
-            assert_eq!(prepare(Some(directory.path().to_owned())).is_ok(), taken, "{mode:o} {inside}");
-            assert_eq!(fs::metadata(directory.path()).unwrap().mode() & 0o7777, if taken { 0o700 } else { mode });
+    fn directories_of_others_are_refused() {
+        for path in ["/", "/tmp/", "/var/lib/.."] {
+            assert!(objection(Path::new(path)).is_some_and(|why| why.contains("others use it")), "{path}");
+        }
+        let directory = tempfile::tempdir().unwrap();
+        identity(directory.path()).unwrap();
+        assert_eq!(objection(directory.path()), None);
+        if is_root() {
+            std::os::unix::fs::chown(directory.path().join("instance"), Some(1234), None).unwrap();
+            assert!(objection(directory.path()).is_some_and(|why| why.contains("user 1234")));
         }
     }
 
