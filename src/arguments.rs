@@ -49,7 +49,7 @@ pub enum Command {
     Store(StoreToolOptions),
     /// Print a kubeconfig with a new client certificate of a server's data directory.
     Kubeconfig(KubeconfigOptions),
-    /// Measure the control plane with simulated nodes.
+    /// Measure the control plane, with simulated nodes or real containers.
     Bench(crate::bench::BenchOptions),
     #[command(flatten)]
     Verb(piecework_cli::Verb),

@@ -76,7 +76,7 @@ fn main() -> ExitCode {
     };
     let mut log = LogQueue::default();
     init_tracing(arguments.verbose, log.clone());
-    if matches!(arguments.command, Command::Server(_) | Command::Agent(_) | Command::Run(_)) {
+    if matches!(arguments.command, Command::Server(_) | Command::Agent(_) | Command::Run(_) | Command::Bench(_)) {
         // What is made for containers, their users must be able to read. What is private is made so by name.
         nix::sys::stat::umask(nix::sys::stat::Mode::from_bits_truncate(0o022));
     }

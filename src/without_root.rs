@@ -6,7 +6,12 @@
 
 use piecework_runtime::rootless::{self, Stay};
 
-use crate::{arguments::Command, data_directory, node_options::RuntimeChoice};
+use crate::{
+    arguments::Command,
+    bench::{BenchOptions, Measurement},
+    data_directory,
+    node_options::RuntimeChoice,
+};
 
 /// `None`: nothing to be done.
 pub fn enter(command: &mut Command) -> anyhow::Result<Option<Stay>> {
@@ -23,6 +28,7 @@ pub fn enter(command: &mut Command) -> anyhow::Result<Option<Stay>> {
         Command::Server(options) if !options.no_agent && own(&options.node.runtime) => &mut options.data_dir,
         Command::Agent(options) if own(&options.node.runtime) => &mut options.data_dir,
         Command::Run(options) if !options.attach => &mut options.data_dir,
+        Command::Bench(BenchOptions { measurement: Measurement::Containers(options), .. }) => &mut options.data_dir,
         // A mistyped directory is the command's own to tell of.
         Command::Image(options) if options.data_dir.as_ref().is_none_or(|directory| directory.exists()) => &mut options.data_dir,
         _ => return Ok(None),

@@ -243,6 +243,26 @@ spec:
     assert!(attached.contains("<one>\n<two>\n"), "{attached}");
     k.wait("jsonpath={.status.phase}=Succeeded", "pod/listens");
     assert_eq!(k.ok(&["logs", "listens"]), "<one>\n<two>\nover\n");
+    // A stop signal that the image does not name.
+    let stops = r#"
+apiVersion: v1
+kind: Pod
+metadata: {name: stops}
+spec:
+  os: {name: linux}
+  restartPolicy: Never
+  containers:
+  - name: main
+    image: busybox:test
+    command: [sh, -c, "trap 'exit 7' USR1; trap 'exit 8' TERM; touch /up; sleep 3600 & wait"]
+    readinessProbe: {exec: {command: [cat, /up]}, periodSeconds: 1}
+    lifecycle: {stopSignal: SIGUSR1}
+"#;
+    k.apply(stops);
+    k.wait("condition=ready", "pod/stops");
+    k.ok(&["patch", "pod", "stops", "-p", r#"{"spec": {"activeDeadlineSeconds": 1}}"#]);
+    let code = k.watch_until(&["pod", "stops"], "{.status.containerStatuses[0].state.terminated.exitCode}", |code| !code.is_empty());
+    assert_eq!(code.as_deref(), Some("7"));
     // A Service by its name, from another Pod and from the Pod behind it; the API server.
     k.ok(&["expose", "pod", "stays", "--port=80", "--target-port=7000"]);
     let asks = "until [ \"$(nc -w 5 stays 80 </dev/null)\" = pong ]; do :; done; nslookup kubernetes.default.svc.cluster.local | grep -c 10.96.0.1; \

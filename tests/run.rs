@@ -159,3 +159,15 @@ fn the_next_run_collects_a_killed_one() {
     let output = place.run(&job("next", "", "Never", "echo next"));
     assert_eq!((output.status.code(), &*String::from_utf8_lossy(&output.stdout)), (Some(0), "next\n"), "{}", text(&output));
 }
+
+#[test]
+fn real_containers_are_measured_and_nothing_of_them_is_left() {
+    let place = Place::new();
+    for image in ["busybox", "piecework.dev/host"] {
+        let mut command = Command::new(PIECEWORK);
+        command.args(["bench", "containers", "--containers=12", "--single-jobs=2", "--image", image, "--data-dir"]);
+        let output = command.arg(place.directory.path()).output().unwrap();
+        assert!(output.status.success() && text(&output).contains("12 containers of one Job, 8 at a time: rate"), "{}", text(&output));
+        place.nothing_is_left();
+    }
+}

@@ -1,7 +1,8 @@
-//! `piecework bench`: the control plane under load, with simulated nodes: no containers, everything else is real.
+//! `piecework bench`: the control plane under load. Everything is real, but only `containers` starts any: the others simulate nodes.
 //!
 //! In: how much of what. Out: a table on stdout, JSON on request. Never: a verdict; starts another house than `piecework server` does.
 
+mod containers;
 mod fleet;
 mod footprint;
 mod jobs;
@@ -42,6 +43,8 @@ pub enum Measurement {
     /// Many watches of Pods, each over a connection of its own, while Pods change: whether each sees every change once and in order, and
     /// what it costs.
     Watches(WatchesOptions),
+    /// Real containers that run `true`: what a Job of one takes on an idle server, and how many a second a large Job gets through.
+    Containers(ContainersOptions),
 }
 
 #[derive(Debug, Clone, Args)]
@@ -147,6 +150,25 @@ pub struct WatchesOptions {
 }
 
 #[derive(Debug, Clone, Args)]
+pub struct ContainersOptions {
+    /// From the data directory, else from its registry. The default is this machine's root filesystem.
+    #[arg(long, default_value = piecework_images::host::NAME)]
+    pub image: String,
+    /// Of the large Job.
+    #[arg(long, default_value_t = 1000, value_parser = clap::value_parser!(u32).range(1..))]
+    pub containers: u32,
+    /// How many of them run at a time.
+    #[arg(long, default_value_t = 8, value_parser = clap::value_parser!(u32).range(1..))]
+    pub parallelism: u32,
+    /// Jobs of one container, one after the other.
+    #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..))]
+    pub single_jobs: u32,
+    /// Where images are kept, and without --work-dir where the measured server works [default: as for `server`].
+    #[arg(long, value_name = "DIR")]
+    pub data_dir: Option<PathBuf>,
+}
+
+#[derive(Debug, Clone, Args)]
 pub struct ServersOptions {
     /// Servers that share the store; one of them runs the controllers.
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..))]
@@ -183,6 +205,10 @@ pub async fn main(options: BenchOptions) -> anyhow::Result<()> {
                 report.add(watches::run(watches, options.work_dir.as_deref()).await?);
                 continue;
             }
+            Measurement::Containers(containers) => {
+                report.add(containers::run(containers, options.work_dir.as_deref()).await?);
+                continue;
+            }
         };
         if cluster.is_some() && options.rounds > 1 {
             bail!("--rounds: each round needs a new cluster, so with --kubeconfig there is only one");
@@ -194,7 +220,7 @@ pub async fn main(options: BenchOptions) -> anyhow::Result<()> {
             Measurement::Footprint(jobs) => footprint::run(&fleet, jobs).await,
             Measurement::Writes(writes) => writes::run(&fleet, writes).await,
             Measurement::Overload(overload) => overload::run(&fleet, overload).await,
-            Measurement::Watches(_) => Ok(Vec::new()),
+            Measurement::Watches(_) | Measurement::Containers(_) => Ok(Vec::new()),
         };
         fleet.stop().await?;
         report.add(figures?);

@@ -31,7 +31,7 @@ use super::{
     OverloadOptions,
     fleet::Fleet,
     jobs::{job, wait_complete},
-    report::{Figure, resident_mebibytes},
+    report::{Figure, quantile, resident_mebibytes},
 };
 
 /// Of what the clients create; somebody else works in another one.
@@ -129,17 +129,13 @@ pub async fn run(fleet: &Fleet, options: &OverloadOptions) -> anyhow::Result<Vec
     let OverloadOptions { clients, requests, seconds, servers, .. } = options;
     let (how, limit) = (if options.http2 { " over HTTP/2" } else { "" }, servers.store.store_limit >> 20);
     let what = format!("{clients} clients ask for {requests} {asked} each at once{how}, {seconds} s, store of {limit} MiB");
-    let at = |times: &mut Vec<f64>, share: f64| {
-        times.sort_by(f64::total_cmp);
-        times.get(((times.len().saturating_sub(1)) as f64 * share) as usize).copied().unwrap_or_default()
-    };
     let (mut looked, mut worked) = (looked?, worked?);
     Ok(vec![
         Figure::new(format!("{what}: requests carried out"), done as f64 / f64::from(options.seconds), "1/s"),
         Figure::new(format!("{what}: answered with 429"), put_off as f64, ""),
-        Figure::new(format!("{what}: somebody else's read, median"), at(&mut looked, 0.5), "ms"),
-        Figure::new(format!("{what}: somebody else's read, 99th of a hundred"), at(&mut looked, 0.99), "ms"),
-        Figure::new(format!("{what}: somebody else's Job, median"), at(&mut worked, 0.5), "ms"),
+        Figure::new(format!("{what}: somebody else's read, median"), quantile(&mut looked, 0.5), "ms"),
+        Figure::new(format!("{what}: somebody else's read, 99th of a hundred"), quantile(&mut looked, 0.99), "ms"),
+        Figure::new(format!("{what}: somebody else's Job, median"), quantile(&mut worked, 0.5), "ms"),
         Figure::new(format!("{what}: memory more than before, at its peak"), peak - before, "MiB"),
     ])
 }

@@ -43,11 +43,8 @@ impl Report {
     pub fn print(&self) {
         println!("{:<92} {:>12} {:>10} {:>10} {:>3}", "what", "median", "min", "max", "n");
         for row in &self.rows {
-            let mut sorted = row.values.clone();
-            sorted.sort_by(f64::total_cmp);
-            let at = |index: usize| sorted.get(index).copied().unwrap_or_default();
-            let (median, last) = (at((sorted.len() - 1) / 2), at(sorted.len() - 1));
-            println!("{:<92} {:>12.2} {:>10.2} {:>10.2} {:>3}  {}", row.name, median, at(0), last, sorted.len(), row.unit);
+            let [median, least, most] = [0.5, 0.0, 1.0].map(|share| quantile(&mut row.values.clone(), share));
+            println!("{:<92} {:>12.2} {:>10.2} {:>10.2} {:>3}  {}", row.name, median, least, most, row.values.len(), row.unit);
         }
     }
 
@@ -60,6 +57,12 @@ impl Report {
         });
         fs::write(path, serde_json::to_string_pretty(&document)?).with_context(|| format!("write {}", path.display()))
     }
+}
+
+/// The value that this share (0 to 1) of them does not exceed; 0 of none. Sorts them.
+pub fn quantile(values: &mut [f64], share: f64) -> f64 {
+    values.sort_by(f64::total_cmp);
+    values.get((values.len().saturating_sub(1) as f64 * share) as usize).copied().unwrap_or_default()
 }
 
 /// A field of this process's memory in MiB: `VmRSS`, or `VmHWM` for its peak.

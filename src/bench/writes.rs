@@ -14,7 +14,11 @@ use hyper_util::{
 use kube::client::ConfigExt;
 use tokio::{task::JoinSet, time::Instant};
 
-use super::{WritesOptions, fleet::Fleet, report::Figure};
+use super::{
+    WritesOptions,
+    fleet::Fleet,
+    report::{Figure, quantile},
+};
 
 pub async fn run(fleet: &Fleet, options: &WritesOptions) -> anyhow::Result<Vec<Figure>> {
     let text = "x".repeat(options.bytes);
@@ -45,13 +49,11 @@ pub async fn run(fleet: &Fleet, options: &WritesOptions) -> anyhow::Result<Vec<F
         times.extend(task.context("a client")??);
     }
     let seconds = begun.elapsed().as_secs_f64();
-    times.sort_by(f64::total_cmp);
-    let at = |thousandths: usize| times.get(times.len().saturating_sub(1) * thousandths / 1000).copied().unwrap_or_default();
     let what = format!("durable writes of {} bytes by {} clients over TLS", options.bytes, options.clients);
     Ok(vec![
         Figure::new(format!("{what}: rate"), f64::from(options.writes) / seconds, "writes/s"),
-        Figure::new(format!("{what}: median"), at(500), "ms"),
-        Figure::new(format!("{what}: 99th of a hundred"), at(990), "ms"),
+        Figure::new(format!("{what}: median"), quantile(&mut times, 0.5), "ms"),
+        Figure::new(format!("{what}: 99th of a hundred"), quantile(&mut times, 0.99), "ms"),
     ])
 }
 

@@ -14,6 +14,7 @@ pub mod images;
 mod readiness;
 mod relist;
 mod services;
+mod stop_signal;
 mod streams;
 mod wire;
 
@@ -127,7 +128,7 @@ impl CriRuntime {
     }
 
     async fn status_of(&self, own: &str, sandbox: &str) -> Result<ContainerStatus, Error> {
-        let request = wire::ContainerId { container_id: own.to_owned() };
+        let request = wire::ContainerStatusRequest { container_id: own.to_owned(), verbose: false };
         let answer: wire::ContainerStatusResponse = self.client.runtime("ContainerStatus", request).await?;
         let status = answer.status.ok_or_else(|| Error::NotFound(own.to_owned()))?;
         let id = status.labels.get(config::ID).cloned().unwrap_or_default();
@@ -372,6 +373,9 @@ impl Runtime for CriRuntime {
         let request = |timeout| wire::StopContainerRequest { container_id: own.id.clone(), timeout };
         if signal == libc::SIGKILL {
             return self.client.runtime::<_, wire::Empty>("StopContainer", request(0)).await.map(drop);
+        }
+        if self.signal_directly(&own.id, signal).await? {
+            return Ok(());
         }
         // The runtime sends the stop signal of the image, and answers when the container has ended.
         let (client, request) = (self.client.clone(), request(POLITE_SECONDS));

@@ -431,9 +431,19 @@ pub struct ContainerStatus {
 }
 
 #[derive(Clone, PartialEq, Message)]
+pub struct ContainerStatusRequest {
+    #[prost(string, tag = "1")]
+    pub container_id: String,
+    #[prost(bool, tag = "2")]
+    pub verbose: bool,
+}
+
+#[derive(Clone, PartialEq, Message)]
 pub struct ContainerStatusResponse {
     #[prost(message, optional, tag = "1")]
     pub status: Option<ContainerStatus>,
+    #[prost(btree_map = "string, string", tag = "2")]
+    pub info: Pairs,
 }
 
 #[derive(Clone, PartialEq, Message)]
