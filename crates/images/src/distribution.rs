@@ -12,7 +12,7 @@ use crate::{
 use http_auth::ChallengeRef;
 use piecework_causes::with_causes;
 use reqwest::{
-    Client, Method, Request, RequestBuilder, Response, StatusCode,
+    Client, ClientBuilder, Method, Request, RequestBuilder, Response, StatusCode, Url,
     header::{ACCEPT, LOCATION, RANGE, WWW_AUTHENTICATE},
     redirect::Policy,
 };
@@ -25,12 +25,16 @@ pub type Login = (String, String);
 /// One repository of one host.
 pub struct Repository {
     client: Client,
+    /// For a registry on this machine's loopback, which no proxy of the environment can reach.
+    direct: Option<Client>,
     /// Of the registry's API, with a slash at its end.
     base: String,
     name: String,
     login: Option<Login>,
     /// What the registry asked for last. Requests carry nothing until it does.
     authorization: Mutex<Option<Authorization>>,
+    /// The same of a registry that it redirects to: a token that everybody gets, and a URL of whose it is.
+    redirected: Mutex<Option<(Url, Authorization)>>,
 }
 
 #[derive(Clone)]
@@ -48,14 +52,9 @@ pub struct Manifest {
 impl Repository {
     /// Asks nothing yet. Plain HTTP is for this machine's loopback only.
     pub fn new(host: &str, name: &str, login: Option<Login>) -> Result<Self, Refusal> {
-        // The HTTP client takes the process's provider; a second installation is refused and changes nothing.
-        let _ = rustls::crypto::ring::default_provider().install_default();
-        let client = Client::builder().connect_timeout(CONNECT_TIMEOUT).read_timeout(READ_TIMEOUT).redirect(Policy::none());
-        let client = client.user_agent(concat!("piecework/", env!("CARGO_PKG_VERSION"))).build().map_err(|error| {
-            let why = with_causes(&error);
-            Refusal::Other(format!("no TLS client: {why}; are there CA certificates on this machine (package ca-certificates)?"))
-        })?;
-        Ok(Self { client, base: base(host), name: name.to_owned(), login, authorization: Mutex::default() })
+        let direct = is_loopback(host).then(|| client(Client::builder().no_proxy())).transpose()?;
+        let (authorization, redirected) = Default::default();
+        Ok(Self { client: client(Client::builder())?, direct, base: base(host), name: name.to_owned(), login, authorization, redirected })
     }
 
     /// `version`: a tag or a digest.
@@ -100,10 +99,18 @@ impl Repository {
             _ => None,
         };
         if let Some(challenging) = challenging.filter(|answer| answer.url().origin() == request.url().origin())
-            && let Some(authorization) = self.meet_challenge(challenging).await?
+            && let Some(authorization) = self.meet_challenge(challenging, self.login.as_ref(), Some(&self.name)).await?
         {
             *self.authorization.lock().unwrap_or_else(PoisonError::into_inner) = Some(authorization.clone());
             response = self.follow(&request, Some(&authorization)).await?;
+        }
+        if response.status() == StatusCode::UNAUTHORIZED
+            && response.url().origin() != request.url().origin()
+            && let Some(token) = self.meet_challenge(&response, None, None).await?
+        {
+            *self.redirected.lock().unwrap_or_else(PoisonError::into_inner) = Some((response.url().clone(), token));
+            let known = self.authorization.lock().unwrap_or_else(PoisonError::into_inner).clone();
+            response = self.follow(&request, known.as_ref()).await?;
         }
         successful(response).await
     }
@@ -111,9 +118,12 @@ impl Repository {
     /// Redirections are not left to the HTTP client: it gives the login to another host that redirects to itself.
     async fn follow(&self, request: &Request, authorization: Option<&Authorization>) -> Result<Response, Refusal> {
         let mut url = request.url().clone();
+        let redirected = self.redirected.lock().unwrap_or_else(PoisonError::into_inner).clone();
         for _ in 0..=MAX_REDIRECTIONS {
-            let step = self.client.request(request.method().clone(), url.clone()).headers(request.headers().clone());
-            let response = match authorization.filter(|_| url.origin() == request.url().origin()) {
+            let client = self.direct.as_ref().filter(|_| url.host_str().is_some_and(is_loopback)).unwrap_or(&self.client);
+            let theirs = redirected.as_ref().filter(|(whose, _)| whose.origin() == url.origin()).map(|(_, token)| token);
+            let step = client.request(request.method().clone(), url.clone()).headers(request.headers().clone());
+            let response = match authorization.filter(|_| url.origin() == request.url().origin()).or(theirs) {
                 Some(Authorization::Basic((user, password))) => step.basic_auth(user, Some(password)),
                 Some(Authorization::Bearer(token)) => step.bearer_auth(token),
                 None => step,
@@ -128,18 +138,23 @@ impl Repository {
         Err(Refusal::Other(format!("the registry redirects more than {MAX_REDIRECTIONS} times")))
     }
 
-    /// None: there is no challenge that can be met.
-    async fn meet_challenge(&self, response: &Response) -> Result<Option<Authorization>, Refusal> {
+    /// `name`: of the repository, where it is known what the challenger calls it. None: there is no challenge that can be met.
+    async fn meet_challenge(
+        &self,
+        response: &Response,
+        login: Option<&Login>,
+        name: Option<&str>,
+    ) -> Result<Option<Authorization>, Refusal> {
         let headers = response.headers().get_all(WWW_AUTHENTICATE).iter().filter_map(|value| value.to_str().ok());
         let challenges: Vec<ChallengeRef<'_>> = headers.flat_map(http_auth::ChallengeParser::new).flatten().collect();
         let of = |scheme: &str| challenges.iter().find(|challenge| challenge.scheme.eq_ignore_ascii_case(scheme));
         match of("bearer") {
-            Some(challenge) => Ok(Some(Authorization::Bearer(self.token(challenge).await?))),
-            None => Ok(of("basic").and(self.login.clone()).map(Authorization::Basic)),
+            Some(challenge) => Ok(Some(Authorization::Bearer(self.token(challenge, login, name).await?))),
+            None => Ok(of("basic").and(login.cloned()).map(Authorization::Basic)),
         }
     }
 
-    async fn token(&self, challenge: &ChallengeRef<'_>) -> Result<String, Refusal> {
+    async fn token(&self, challenge: &ChallengeRef<'_>, login: Option<&Login>, name: Option<&str>) -> Result<String, Refusal> {
         /// Servers give one of the two, or both.
         #[derive(Deserialize)]
         struct Answer {
@@ -152,14 +167,18 @@ impl Repository {
         };
         let realm = parameter("realm").ok_or_else(|| Refusal::Other("the registry wants a token, and does not say from where".into()))?;
         // A challenge of the registry as a whole names some example, or nothing.
-        let (own, named) = (format!("repository:{}:pull", self.name), parameter("scope").unwrap_or_default());
-        let scopes = named.split_whitespace().filter(|scope| *scope != own).chain([own.as_str()]).map(|scope| ("scope", scope.to_owned()));
+        let (own, named) = (name.map(|name| format!("repository:{name}:pull")), parameter("scope").unwrap_or_default());
+        let scopes = named
+            .split_whitespace()
+            .filter(|scope| Some(*scope) != own.as_deref())
+            .chain(own.as_deref())
+            .map(|scope| ("scope", scope.to_owned()));
         let query: Vec<(&str, String)> = scopes.chain(parameter("service").map(|service| ("service", service))).collect();
         let request = self.client.get(realm).query(&query).build()?;
-        let response = match successful(self.follow(&request, self.login.clone().map(Authorization::Basic).as_ref()).await?).await {
+        let response = match successful(self.follow(&request, login.cloned().map(Authorization::Basic).as_ref()).await?).await {
             // They have many ways to say that a login is wrong, Docker Hub also "too many requests". Another one, or none, may do.
             Err(Refusal::Status { status, .. })
-                if status.is_client_error() && (self.login.is_some() || status != StatusCode::TOO_MANY_REQUESTS) =>
+                if status.is_client_error() && (login.is_some() || status != StatusCode::TOO_MANY_REQUESTS) =>
             {
                 Err(Refusal::Status { status: StatusCode::UNAUTHORIZED, reason: None })
             }
@@ -169,6 +188,16 @@ impl Repository {
         let token = answer.and_then(|answer| answer.token.filter(|token| !token.is_empty()).or(answer.access_token));
         token.ok_or_else(|| Refusal::Other("the registry's server of tokens answered without one".into()))
     }
+}
+
+fn client(builder: ClientBuilder) -> Result<Client, Refusal> {
+    // The HTTP client takes the process's provider; a second installation is refused and changes nothing.
+    let _ = rustls::crypto::ring::default_provider().install_default();
+    let builder = builder.connect_timeout(CONNECT_TIMEOUT).read_timeout(READ_TIMEOUT).redirect(Policy::none());
+    builder.user_agent(concat!("piecework/", env!("CARGO_PKG_VERSION"))).build().map_err(|error| {
+        let why = with_causes(&error);
+        Refusal::Other(format!("no TLS client: {why}; are there CA certificates on this machine (package ca-certificates)?"))
+    })
 }
 
 fn base(host: &str) -> String {

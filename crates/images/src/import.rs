@@ -23,6 +23,9 @@ use std::{
     path::Path,
 };
 
+/// Annotations of what is no image but tells of one, such as attestations and signatures in the archives of `docker save`.
+const ABOUT_ANOTHER: [&str; 2] = ["io.containerd.manifest.subject", "vnd.docker.reference.type"];
+
 /// Imports everything found at `path`. `name` overrides the names inside and requires exactly one image.
 pub fn import(content: &Content, path: &Path, name: Option<&str>, limits: UnpackLimits) -> Result<Vec<Image>, Error> {
     let name = name.map(Reference::parse).transpose()?.map(|r| r.to_string());
@@ -34,7 +37,9 @@ pub fn import(content: &Content, path: &Path, name: Option<&str>, limits: Unpack
     let spool = content.temporary_directory()?;
     let file = File::open(path).map_err(|e| Error::io(format!("open {}", path.display()), e))?;
     let plain = decompress(file).map_err(|e| Error::io(format!("read {}", path.display()), e))?;
-    unpack(plain, spool.path(), Purpose::Plain, &[], limits).map_err(|e| match e {
+    // It holds whole images, and often without compression: what is no larger than the file is no bomb.
+    let whole = UnpackLimits { bytes: limits.bytes.max(metadata.len()), ..limits };
+    unpack(plain, spool.path(), Purpose::Plain, &[], whole).map_err(|e| match e {
         Error::Invalid(message) => Error::Invalid(format!("{}: {message}", path.display())),
         other => other,
     })?;
@@ -73,7 +78,8 @@ fn import_layout(
 ) -> Result<Vec<Image>, Error> {
     // One image under several names is several entries with one digest.
     let mut wanted: BTreeMap<String, (Descriptor, Vec<String>)> = BTreeMap::new();
-    for descriptor in &index.manifests {
+    for descriptor in index.manifests.iter().filter(|descriptor| !ABOUT_ANOTHER.iter().any(|key| descriptor.annotations.contains_key(*key)))
+    {
         if descriptor.platform.as_ref().is_some_and(|p| p.os != "linux" || p.architecture != architecture()) && index.manifests.len() > 1 {
             continue;
         }

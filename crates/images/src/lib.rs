@@ -19,6 +19,7 @@ mod pull;
 pub mod reference;
 mod refusal;
 mod sparse;
+mod tar_headers;
 #[cfg(test)]
 mod tests;
 mod tries;

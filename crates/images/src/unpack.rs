@@ -8,9 +8,10 @@ use crate::{
     Error,
     beneath::{Beneath, explain, split},
     compression::Metered,
-    limits::{COPY_BUFFER_BYTES, MAX_ENTRY_HEADER_BYTES, MAX_XATTR_BYTES, UnpackLimits},
+    limits::{COPY_BUFFER_BYTES, MAX_XATTR_BYTES, UnpackLimits},
     lower::Lower,
     sparse::Sparse,
+    tar_headers::{Part, TarHeaders},
 };
 use rustix::{
     fd::{AsFd, OwnedFd},
@@ -87,39 +88,22 @@ pub fn unpack(source: impl Read, target: &Path, purpose: Purpose, lower: &[PathB
         skipped_devices: 0,
         buffer: vec![0; COPY_BUFFER_BYTES],
     };
-    let header_room = Cell::new(Some(MAX_ENTRY_HEADER_BYTES));
-    let mut archive = tar::Archive::new(Headers { inner: Metered::new(source, limits.bytes), room: &header_room });
+    let part = Cell::new(Part::headers(0));
+    let mut archive = tar::Archive::new(TarHeaders::new(Metered::new(source, limits.bytes), &part));
     for entry in archive.entries().map_err(broken)? {
-        header_room.set(None);
+        part.set(Part::Content);
         unpacker.count_entries(1)?;
         let mut entry = entry.map_err(broken)?;
+        let end = entry.raw_file_position().saturating_add(entry.size());
         unpacker.entry(&mut entry)?;
         // What was not wanted of it is no part of the next header. It may be holes, without end.
         let unwanted = io::copy(&mut entry.take(limits.bytes.saturating_add(1)), &mut io::sink()).map_err(broken)?;
         unpacker.count_bytes(unwanted)?;
-        header_room.set(Some(MAX_ENTRY_HEADER_BYTES));
+        part.set(Part::headers(end));
     }
     unpacker.finish()?;
     let (digest, _) = archive.into_inner().inner.finish().map_err(broken)?;
     Ok(Unpacked { digest, skipped_devices: unpacker.skipped_devices, depends_on_lower: unpacker.depends_on_lower })
-}
-
-/// Bounds what the library reads into memory before it gives an entry: it believes any length of a name or of attributes.
-struct Headers<'a, R> {
-    inner: R,
-    /// None while content is read.
-    room: &'a Cell<Option<u64>>,
-}
-
-impl<R: Read> Read for Headers<'_, R> {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let count = self.inner.read(buffer)?;
-        if let Some(room) = self.room.get() {
-            let why = || format!("an entry of the archive has more than {MAX_ENTRY_HEADER_BYTES} bytes of names and attributes");
-            self.room.set(Some(room.checked_sub(count as u64).ok_or_else(|| io::Error::new(io::ErrorKind::FileTooLarge, why()))?));
-        }
-        Ok(count)
-    }
 }
 
 pub fn broken(source: io::Error) -> Error {

@@ -285,3 +285,16 @@ async fn several_imports_at_once() {
     assert_eq!(store.list().await.unwrap()[0].references.len(), 6);
     assert_eq!(count(&store.root.join("layers")), 2);
 }
+
+#[tokio::test]
+async fn what_tells_of_an_image_is_no_second_one() {
+    let work = tempfile::tempdir().unwrap();
+    let source = work.path().join("layout");
+    let subject = layout(&source, Some("example.com/perl:5"), &two_layers(), Compression::Plain);
+    let mut index: serde_json::Value = serde_json::from_slice(&std::fs::read(source.join("index.json")).unwrap()).unwrap();
+    let attestation = serde_json::json!({"digest": digest(b"{}"), "size": 2, "annotations": {"io.containerd.manifest.subject": subject}});
+    index["manifests"].as_array_mut().unwrap().push(attestation);
+    std::fs::write(source.join("index.json"), index.to_string()).unwrap();
+    let store = ImageStore::open(&work.path().join("store")).unwrap();
+    assert_eq!(store.import(&source, None).await.unwrap().len(), 1);
+}

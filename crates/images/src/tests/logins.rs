@@ -126,7 +126,26 @@ async fn a_host_that_was_only_redirected_to_gets_no_login() {
     let work = tempfile::tempdir().unwrap();
     let pulled = ImageStore::open(work.path()).unwrap().pull_with(&format!("{registry}/a:1"), keyring(&registry, ROBOT)).await;
     assert!(matches!(pulled, Err(Error::Denied { .. })), "{pulled:?}");
-    assert_eq!(questions.try_iter().collect::<Vec<_>>(), [None, None]);
+    let logins: Vec<_> = questions.try_iter().collect();
+    assert!(!logins.is_empty() && logins.iter().all(Option::is_none), "{logins:?}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_public_image_of_a_registry_that_was_redirected_to_is_pulled() {
+    let work = tempfile::tempdir().unwrap();
+    let source = work.path().join("l");
+    let manifest = layout(&source, None, &[layer(&[file("etc/one", "1")])], Compression::Gzip);
+    let tokens = serve(|_, login, stream| reply(stream, if login.is_some() { "403 Forbidden" } else { "200 OK" }, br#"{"token": "t"}"#));
+    let real = serve(move |path, login, stream| match login {
+        Some("Bearer t") => reply(stream, "200 OK", &blob(&source, if path.contains("/manifests/") { &manifest } else { path })),
+        _ => reply(stream, &challenge(&tokens), b""),
+    });
+    let vanity = serve(move |path, login, stream| match login {
+        None => reply(stream, &format!("307 Temporary Redirect\r\nLocation: http://{real}{path}"), b""),
+        Some(_) => reply(stream, "400 Bad Request", b""),
+    });
+    let store = ImageStore::open(&work.path().join("store")).unwrap();
+    store.pull_with(&format!("{vanity}/a:1"), keyring(&vanity, ROBOT)).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

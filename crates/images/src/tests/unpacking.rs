@@ -309,3 +309,22 @@ fn a_name_without_end_is_not_read_and_content_is_no_header() {
     let large = "x".repeat(crate::limits::MAX_ENTRY_HEADER_BYTES as usize + 1);
     unpack_here(&[file("large", &large), file(".wh.gone", &large), file("last", "x")], UnpackLimits::default()).1.unwrap();
 }
+
+#[test]
+fn what_go_reads_is_read() {
+    let unpacked = |bytes: &[u8]| {
+        let target = tempfile::tempdir().unwrap();
+        let result = unpack(bytes, target.path(), Purpose::Layer, &[], UnpackLimits::default()).ok()?;
+        assert_eq!(result.digest, digest(bytes));
+        std::fs::read_to_string(target.path().join("a/b")).ok()
+    };
+    let mut blank = tar::Header::new_gnu();
+    blank.set_path("a").unwrap();
+    blank.set_entry_type(tar::EntryType::Directory);
+    blank.set_mode(0o755);
+    blank.set_cksum();
+    let whole = layer(&[file("a/b", "text")]);
+    assert_eq!(unpacked(&[&blank.as_bytes()[..], &whole].concat()).as_deref(), Some("text"), "blank size and owner");
+    assert_eq!(unpacked(&whole[..516]).as_deref(), Some("text"), "no padding");
+    assert_eq!(unpacked(&whole[..515]), None, "a byte is missing");
+}
