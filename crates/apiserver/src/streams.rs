@@ -158,10 +158,9 @@ fn path(pod: &Value, namespace: &str, name: &str, what: &str, query: &Query) -> 
             return Err(Status::bad_request("you must specify at least one command for the container").into());
         }
     }
-    // Output is on unless the client says otherwise (API reference, PodExecOptions).
-    let flags = [("stdin", "input", false), ("stdout", "output", true), ("stderr", "error", true), ("tty", "tty", false)];
-    for (ours, agents, default) in flags {
-        if query.boolean(ours).unwrap_or(default) {
+    // The API reference says that output is on by default. It is not: clients in Go never send a flag that is false.
+    for (ours, agents) in [("stdin", "input"), ("stdout", "output"), ("stderr", "error"), ("tty", "tty")] {
+        if query.flag(ours) {
             pairs.push(format!("{agents}=1"));
         }
     }
@@ -205,15 +204,15 @@ mod tests {
             (
                 &pod,
                 "exec",
-                "command=sh&command=-c&command=echo+%26&stdin=true&stderr=false&tty=1",
+                "command=sh&command=-c&command=echo+%26&stdin=true&stdout=true&stderr=false&tty=1",
                 Ok("/exec/n/p/u-1/a?command=sh&command=-c&command=echo%20%26&input=1&output=1&tty=1"),
             ),
-            (&pod, "exec", "command=ls", Ok("/exec/n/p/u-1/a?command=ls&output=1&error=1")),
+            (&pod, "exec", "command=ls&stdout=true&stderr=true", Ok("/exec/n/p/u-1/a?command=ls&output=1&error=1")),
             (&pod, "exec", "stdout=true", Err(400)),
             (&two, "exec", "command=ls", Err(400)),
-            (&two, "exec", "command=ls&container=b", Ok("/exec/n/p/u-1/b?command=ls&output=1&error=1")),
-            (&pod, "attach", "stdin=true&tty=true&stderr=false", Ok("/attach/n/p/u-1/a?input=1&output=1&tty=1")),
-            (&two, "attach", "container=b&command=x", Ok("/attach/n/p/u-1/b?output=1&error=1")),
+            (&two, "exec", "command=ls&container=b", Ok("/exec/n/p/u-1/b?command=ls")),
+            (&pod, "attach", "stdin=true&tty=true&stderr=false", Ok("/attach/n/p/u-1/a?input=1&tty=1")),
+            (&two, "attach", "container=b&command=x&stderr=1", Ok("/attach/n/p/u-1/b?error=1")),
             (&pod, "portforward", "", Ok("/portForward/n/p/u-1")),
             (&pod, "portforward", "ports=80&ports=443", Ok("/portForward/n/p/u-1?port=80&port=443")),
             (&pod, "portforward", "ports=x", Err(400)),

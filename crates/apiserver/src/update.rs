@@ -115,6 +115,10 @@ pub(crate) async fn put(exchange: &Exchange, path: &ResourcePath, name: &str, pa
     let creates = kind.create_on_update && part == Part::Main && meta::name(&wanted) == name;
     let missing = matches!(&written, Err(Failure::Status(status)) if status.code == 404);
     let created = missing && creates;
+    if created {
+        // Who has read the object before it was deleted must not bring it back.
+        check_uid(kind, name, meta::uid(&wanted), "")?;
+    }
     let (object, warnings) = if created { create::put(exchange, &write, wanted, &manager).await? } else { written? };
     let body = render::stored(&exchange.state, kind, &object, representation, &exchange.query)?;
     let answer = if created { Answer::created(body) } else { Answer::ok(body) };

@@ -28,6 +28,9 @@ pub use session::{Duplex, ExecSpec, Input, Output, Process, Terminal};
 pub use spec::{ContainerSpec, Mount, Propagation, Resources, Rlimit, SandboxSpec, Seccomp, Security};
 pub use status::{ContainerState, ContainerStatus, Exit, SandboxStatus, SandboxUsage};
 
+/// For `Runtime::signal_container` of a runtime with images of its own: the stop signal of the image that the container was made from.
+pub const SIGNAL_OF_IMAGE: i32 = 0;
+
 /// What the node agent asks of a machine. Every call may be repeated after a crash of the caller.
 #[async_trait::async_trait]
 pub trait Runtime: Send + Sync + 'static {
@@ -47,6 +50,10 @@ pub trait Runtime: Send + Sync + 'static {
     /// Runs another program in a running container, confined as the container is. Returns when the program runs; `Error::Failed` says why
     /// it cannot, `Error::NotFound` that the container does not run.
     async fn exec(&self, id: &str, spec: &ExecSpec) -> Result<Process, Error>;
+    /// Whether a process of `attach` ends by itself when its input has, unless the container reads only once.
+    fn detaches_after_input(&self) -> bool {
+        false
+    }
     /// Joins the container's own program: its output from now on, and its input if `stdin` and the container has one. The process's end is
     /// that of the container, told as 0; dropping it detaches. `Error::NotFound`: the container does not run.
     async fn attach(&self, _id: &str, _stdin: bool) -> Result<Process, Error> {

@@ -1,6 +1,6 @@
 //! A remote command as its server sees it: exec and attach, over either protocol (spec/api.md 4.7).
 //!
-//! In: an upgraded socket, the protocol, the streams that the request asked for. Out: their ends. Never: a stream that was not asked for.
+//! In: an upgraded socket, the protocol, the streams that the request asked for. Out: their ends. Never: more streams than were asked for.
 
 use bytes::Bytes;
 use serde::Deserialize;
@@ -148,12 +148,13 @@ impl RemoteCommand {
         let mut found: [Option<SpdyStream>; 5] = Default::default();
         let expected = [true, wanted.stdin, wanted.stdout, wanted.stderr && !wanted.tty, wanted.tty];
         let names = ["error", "stdin", "stdout", "stderr", "resize"];
-        while (0..names.len()).any(|index| expected[index] && found[index].is_none()) {
+        // They are only counted, as by the kubelet: programs in Go say `tty` for the query and for the streams, and often differently.
+        for _ in expected.into_iter().filter(|expected| *expected) {
             let Some(stream) = opened.recv().await else { return Err("the client left before it opened its streams".into()) };
             let name = stream.headers.get("streamtype").unwrap_or_default();
             match names.iter().position(|known| *known == name) {
-                Some(index) if expected[index] && found[index].is_none() => found[index] = Some(stream),
-                _ => return Err(format!("the client opened a stream {name:?} that it did not ask for")),
+                Some(index) if found[index].is_none() => found[index] = Some(stream),
+                _ => return Err(format!("the client opened a stream {name:?} that is unknown, or open already")),
             }
         }
         let [error, stdin, stdout, stderr, resize] = found;

@@ -136,7 +136,8 @@ fn single(element: &'static Type, number: u32, value: WireValue, depth: usize) -
 /// None for a value that JSON writes as null.
 fn scalar(scalar_type: &Type, number: u32, value: WireValue, depth: usize) -> Result<Option<Value>, Malformed> {
     Ok(Some(match scalar_type {
-        Type::String => Value::from(value.text(number)?),
+        // Go cuts texts inside a character and sends them so; in JSON such bytes are replaced too.
+        Type::String => Value::from(&*String::from_utf8_lossy(value.bytes(number)?)),
         // Truncation is what the format defines for a 32-bit field.
         Type::Int32 => (value.signed(number)? as i32).into(),
         Type::Int64 => value.signed(number)?.into(),

@@ -81,8 +81,12 @@ fn envelope(bytes: &[u8], depth: usize) -> Result<Value, Malformed> {
             _ => {}
         }
     }
-    // Options belong to no group, and clients name any.
-    let known_as = if kind == "DeleteOptions" { "v1" } else { api_version.as_str() };
+    let known_as = match (api_version.as_str(), kind.as_str()) {
+        // Options belong to no group, and clients name any.
+        (_, "DeleteOptions") => "v1",
+        ("policy/v1beta1", "Eviction") => "policy/v1",
+        (named, _) => named,
+    };
     let Some(definition) = schema::by_kind(known_as, &kind) else {
         return Err(Malformed::UnknownKind { api_version, kind });
     };

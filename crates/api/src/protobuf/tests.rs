@@ -152,6 +152,13 @@ fn packed_and_wrapped_lists() {
 }
 
 #[test]
+fn what_clients_in_go_may_send() {
+    let cut = decode(&envelope_of("v1", "ConfigMap", &field(1, &field(1, b"caf\xc3")))).unwrap();
+    assert_eq!(cut["metadata"]["name"], "caf\u{fffd}");
+    assert_eq!(decode(&envelope_of("policy/v1beta1", "Eviction", &field(1, &field(1, b"p")))).unwrap()["metadata"]["name"], "p");
+}
+
+#[test]
 fn malformed_bodies_are_refused() {
     let job = RECORDED[0].1;
     let rows: Vec<(Vec<u8>, &str)> = vec![
@@ -161,7 +168,6 @@ fn malformed_bodies_are_refused() {
         (job[..job.len() - 20].to_vec(), "too early"),
         (envelope_of("v1", "Nothing", b""), "no kind \"Nothing\" is registered for version \"v1\""),
         (envelope_of("v1", "ConfigMap", &field(1, &number(1, 5))), "field 1 has wire type 0"),
-        (envelope_of("v1", "ConfigMap", &field(1, &field(1, &[0xff, 0xfe]))), "UTF-8"),
         (envelope_of("v1", "ConfigMap", &field(1, &field(8, &number(1, i64::MAX)))), "time out of range"),
         (envelope_of("v1", "ConfigMap", &[0x0b]), "wire type 3"),
         (envelope_of("v1", "ConfigMap", &[0xff; 12]), "64 bits"),

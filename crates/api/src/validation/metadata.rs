@@ -25,6 +25,8 @@ pub fn create(kind: &Kind, object: &Value, errors: &mut Vec<FieldError>) {
         (_, "Service") => super::service::name,
         // Roles are named like `system:node`, and nobody cares what requests for certificates are called.
         ("rbac.authorization.k8s.io" | "certificates.k8s.io", _) => names::path_segment,
+        // Recorders name one after its object, which may be such a role.
+        ("", "Event") => names::path_segment,
         _ => names::dns_subdomain,
     };
     let (name, base) = (meta::name(object), text(&object["metadata"], "generateName"));

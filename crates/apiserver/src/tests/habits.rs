@@ -56,6 +56,9 @@ async fn what_must_stay_stays() {
 async fn a_put_creates_what_upstream_lets_it_create() {
     let server = server().await;
     let lease = json!({"apiVersion": "coordination.k8s.io/v1", "kind": "Lease", "metadata": {"name": "l", "resourceVersion": "5"}});
+    let mut deleted = lease.clone();
+    deleted["metadata"]["uid"] = json!("earlier");
+    server.put("/apis/coordination.k8s.io/v1/namespaces/default/leases/l", &deleted).await.expect(409);
     server.put("/apis/coordination.k8s.io/v1/namespaces/default/leases/l", &lease).await.expect(201);
     server.put(&format!("{CONFIGMAPS}/none"), &config_map("none")).await.expect(404);
 }

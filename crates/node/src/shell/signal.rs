@@ -5,6 +5,7 @@
 use k8s_openapi::api::core::v1::Container;
 
 use super::context::Context;
+use super::images::Images;
 
 pub const SIGTERM: i32 = libc::SIGTERM;
 pub const SIGKILL: i32 = libc::SIGKILL;
@@ -17,6 +18,9 @@ pub async fn polite(context: &Context, container: Option<&Container>, image: Opt
     let own = container.and_then(|container| container.lifecycle.as_ref()).and_then(|lifecycle| lifecycle.stop_signal.as_deref());
     if let Some(number) = own.and_then(number) {
         return number;
+    }
+    if matches!(context.images, Images::Runtime(_)) {
+        return piecework_runtime::SIGNAL_OF_IMAGE;
     }
     let Some(image) = image.filter(|image| !image.is_empty()) else { return SIGTERM };
     match context.images.get(image).await {

@@ -23,6 +23,8 @@ pub enum Leaving {
     GoesOn,
     /// A container's own program does not notice. What the client has sent still reaches it: many can say only by leaving that it was all.
     Detaches,
+    /// The same, and the end of its input is the client's leave: it is told so, and nothing more.
+    DetachesAfterInput,
 }
 
 /// Runs until the process has ended, and tells the client; or until the client has left and its input was passed on.
@@ -31,6 +33,7 @@ pub async fn relay(client: RemoteCommand, process: Process, command: Vec<String>
     let Process { stdin: input, stdout: output, stderr: errors, terminal, mut exit } = process;
     // Dropping its terminal hangs an executed program up.
     let hangs_up = terminal.is_some() && leaving == Leaving::GoesOn;
+    let ends_with_input = leaving == Leaving::DetachesAfterInput && stdin.is_some() && input.is_some();
     let mut input = Some(Box::pin(copy_in(stdin, input)));
     let mut sizes = Box::pin(async {
         resizes(resize, terminal).await;
@@ -54,6 +57,10 @@ pub async fn relay(client: RemoteCommand, process: Process, command: Vec<String>
             }
             _ = OptionFuture::from(input.as_mut()), if input.is_some() => input = None,
             () = &mut sizes => {}
+        }
+        if ends_with_input && input.is_none() {
+            outputs = None;
+            break Ok(0);
         }
         // Nobody waits for the exit code, and who has left no longer counts against the limit of streams: nothing is kept open for him.
         if last_word.is_none() && input.is_none() {
@@ -154,22 +161,39 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn who_leaves_has_his_input_passed_on_and_nothing_more_is_waited_for() {
         for leaving in [Leaving::Detaches, Leaving::GoesOn] {
-            tokio::time::timeout(std::time::Duration::from_secs(3600), leave_a_program_that_never_ends(leaving)).await.unwrap();
+            let (_, command) = sent_input(false).await;
+            tokio::time::timeout(std::time::Duration::from_secs(3600), feed_a_program_that_never_ends(command, leaving)).await.unwrap();
         }
     }
 
-    async fn leave_a_program_that_never_ends(leaving: Leaving) {
+    /// So GitLab's runner gives a container each stage of a build, and waits for the answer before it goes on.
+    #[tokio::test(start_paused = true)]
+    async fn who_stays_after_his_input_is_told_that_it_was_passed_on() {
+        let (mut client, command) = sent_input(true).await;
+        let answer = async move {
+            let mut answer = Vec::new();
+            while !answer.windows(7).any(|word| word == b"Success") {
+                assert!(client.read_buf(&mut answer).await.unwrap() > 0, "{answer:?}");
+            }
+        };
+        let both = async { tokio::join!(feed_a_program_that_never_ends(command, Leaving::DetachesAfterInput), answer) };
+        tokio::time::timeout(std::time::Duration::from_secs(3600), both).await.unwrap();
+    }
+
+    async fn sent_input(last: bool) -> (tokio::io::DuplexStream, RemoteCommand) {
         let (mut client, server) = tokio::io::duplex(1 << 20);
         let (mut encoder, mut sent) = (Encoder::default(), BytesMut::new());
         for (stream, kind) in [(1, "error"), (3, "stdin")] {
             let headers = Headers(vec![("streamtype".into(), kind.into())]);
             encoder.write(&Frame::SynStream { stream, headers, last: false }, &mut sent);
         }
-        encoder.write(&Frame::Data { stream: 3, bytes: Bytes::from(vec![7; 200_000]), last: false }, &mut sent);
+        encoder.write(&Frame::Data { stream: 3, bytes: Bytes::from(vec![7; 200_000]), last }, &mut sent);
         client.write_all(&sent).await.unwrap();
-        drop(client);
         let wanted = Streams { stdin: true, stdout: false, stderr: false, tty: false };
-        let command = RemoteCommand::open(server, Protocol::SpdyCommand, wanted).await.unwrap();
+        (client, RemoteCommand::open(server, Protocol::SpdyCommand, wanted).await.unwrap())
+    }
+
+    async fn feed_a_program_that_never_ends(command: RemoteCommand, leaving: Leaving) {
         let (input, mut program) = tokio::io::duplex(10);
         let process = Process { stdin: Some(Box::new(input)), stdout: None, stderr: None, terminal: None, exit: Box::pin(pending()) };
         let mut read = Vec::new();

@@ -157,6 +157,7 @@ struct Attach {
     upgrade: OnUpgrade,
     container: String,
     streams: Streams,
+    leaving: Leaving,
 }
 
 async fn prepare_attach(pods: &Logs, which: &Which, request: &mut Request) -> Result<(Agreed, Attach), Refusal> {
@@ -166,14 +167,19 @@ async fn prepare_attach(pods: &Logs, which: &Which, request: &mut Request) -> Re
     let missing = format!("container {} not found in pod {}_{}", which.container, which.pod, which.namespace);
     let container = running(pods, &pod, &which.container, missing).await?;
     let (agreed, upgrade) = agree(Purpose::Command, request)?;
-    Ok((agreed, Attach { upgrade, container, streams }))
+    // Without a terminal containerd and CRI-O do the same. With one they differ: who listens then stays.
+    let own = spec::find_container(&pod, &which.container);
+    let may_stay = streams.tty || own.is_none_or(|container| container.stdin_once == Some(true) || container.tty == Some(true));
+    // Where the runtime ends it, only the runtime knows when all input has arrived.
+    let stays = may_stay && (streams.stdout || streams.stderr) || pods.context.runtime.detaches_after_input();
+    Ok((agreed, Attach { upgrade, container, streams, leaving: if stays { Leaving::Detaches } else { Leaving::DetachesAfterInput } }))
 }
 
 impl Attach {
     async fn run(self, protocol: Protocol, pods: Logs) {
         let Some(client) = open(self.upgrade, protocol, self.streams).await else { return };
         match pods.context.runtime.attach(&self.container, self.streams.stdin).await {
-            Ok(process) => relay(client, process, Vec::new(), Leaving::Detaches).await,
+            Ok(process) => relay(client, process, Vec::new(), self.leaving).await,
             Err(error) => {
                 let RemoteCommand { last_word, .. } = client;
                 last_word.say(&Outcome::Failed(format!("error attaching to container: {error}"))).await;

@@ -35,7 +35,7 @@ use crate::{
     SandboxUsage, clock,
     error::Context as _,
     forwarding::{AddressRange, Forwarding, PodNetwork},
-    linux::{cgroup::Layout, cgroup_tree, dial, directories::Directories, network::Network, usage},
+    linux::{blocking, cgroup::Layout, cgroup_tree, dial, directories::Directories, network::Network, usage},
 };
 
 /// Longest the polite signal is waited for by the runtime itself, in seconds: the node agent decides when SIGKILL is due.
@@ -269,10 +269,6 @@ fn exit(status: &wire::ContainerStatus, message: String) -> Exit {
     }
 }
 
-async fn blocking<T: Send + 'static>(work: impl FnOnce() -> Result<T, Error> + Send + 'static) -> Result<T, Error> {
-    tokio::task::spawn_blocking(work).await.map_err(|error| Error::Failed(error.to_string()))?
-}
-
 #[async_trait::async_trait]
 impl Runtime for CriRuntime {
     fn version(&self) -> String {
@@ -374,7 +370,7 @@ impl Runtime for CriRuntime {
         if signal == libc::SIGKILL {
             return self.client.runtime::<_, wire::Empty>("StopContainer", request(0)).await.map(drop);
         }
-        if self.signal_directly(&own.id, signal).await? {
+        if signal != crate::SIGNAL_OF_IMAGE && self.signal_directly(&own.id, signal).await? {
             return Ok(());
         }
         // The runtime sends the stop signal of the image, and answers when the container has ended.
@@ -402,6 +398,10 @@ impl Runtime for CriRuntime {
         };
         let at: wire::StreamsAt = self.client.runtime("Exec", request).await?;
         streams::join(&at.url, Streams { stdin: spec.stdin, stdout: true, stderr: !spec.tty, tty: spec.tty }).await
+    }
+
+    fn detaches_after_input(&self) -> bool {
+        true
     }
 
     async fn attach(&self, id: &str, stdin: bool) -> Result<Process, Error> {

@@ -190,7 +190,7 @@ fn base_layer(base: &Path) -> Result<(), Error> {
 }
 
 /// Runs something that blocks (mounts, kills, syncs) where it holds up no other task.
-async fn blocking<T: Send + 'static>(work: impl FnOnce() -> Result<T, Error> + Send + 'static) -> Result<T, Error> {
+pub(crate) async fn blocking<T: Send + 'static>(work: impl FnOnce() -> Result<T, Error> + Send + 'static) -> Result<T, Error> {
     tokio::task::spawn_blocking(work).await.map_err(|error| Error::Failed(error.to_string()))?
 }
 
