@@ -119,7 +119,7 @@ pub async fn run(
     let host_ports_changed = network::follow::watch_host_ports(&mut informer);
     let (changed, changes) = watch::channel(());
     informer.add_handler(move |_| changed.send_replace(()));
-    let network = Network::new(Arc::clone(&runtime), options.node_name.clone(), options.cluster.clone(), cache.clone());
+    let network = Network::new(Arc::clone(&runtime), options.node_name.clone(), options.cluster.clone(), cache.clone(), host_ports_changed);
     let context = Arc::new(Context::new(&options, &facts, client.clone(), runtime, images.into(), clock, network));
     let router = server::router(server::Logs { context: Arc::clone(&context), pods: cache.clone(), changes });
 
@@ -150,7 +150,7 @@ pub async fn run(
     let result = tokio::select! {
         biased;
         result = agent => result,
-        never = network::follow::run(&context.network, client, host_ports_changed, own) => match never {},
+        never = network::follow::run(&context.network, client, own) => match never {},
         never = measured, if keeps_house => match never {},
         never = collected, if keeps_house => match never {},
         never = keeper.watch(), if keeps_house => match never {},

@@ -47,7 +47,8 @@ pub struct Own {
 }
 
 /// Runs for ever. `own`: where there are other machines.
-pub async fn run(network: &Network, client: kube::Client, changed: Arc<Notify>, own: Option<Own>) -> Infallible {
+pub async fn run(network: &Network, client: kube::Client, own: Option<Own>) -> Infallible {
+    let changed = Arc::clone(&network.changed);
     let others = follow_nodes(network, client.clone(), Arc::clone(&changed), own);
     tokio::select! {
         biased;

@@ -13,7 +13,7 @@ use piecework_client::informer::Cache;
 use piecework_runtime::forwarding::{AddressRange, Delivery, Forwarding, PodNetwork, PodRoute, Protocol, Virtual};
 use piecework_runtime::{Error, Runtime, pod_side};
 use tokio::net::TcpListener;
-use tokio::sync::{OnceCell, SetOnce, watch};
+use tokio::sync::{Notify, OnceCell, SetOnce, watch};
 use tokio::task::{AbortHandle, JoinSet};
 
 use super::dns::{self, answer::Zone};
@@ -41,6 +41,8 @@ pub struct Network {
     /// Set when `services` is complete for the first time.
     pub(super) known: SetOnce<()>,
     ready: OnceCell<Option<Ready>>,
+    /// Asks for `apply`.
+    pub(super) changed: Arc<Notify>,
     /// End with the agent.
     tasks: Mutex<JoinSet<()>>,
     /// Listeners on the machine's loopback. The lock also keeps changes of the rules apart.
@@ -57,7 +59,7 @@ struct Ready {
 }
 
 impl Network {
-    pub fn new(runtime: Arc<dyn Runtime>, node: String, cluster: Option<ClusterNetwork>, pods: Cache<Pod>) -> Self {
+    pub fn new(runtime: Arc<dyn Runtime>, node: String, cluster: Option<ClusterNetwork>, pods: Cache<Pod>, changed: Arc<Notify>) -> Self {
         Network {
             runtime,
             node,
@@ -68,6 +70,7 @@ impl Network {
             unreachable: Mutex::default(),
             known: SetOnce::new(),
             ready: OnceCell::new(),
+            changed,
             tasks: Mutex::default(),
             relays: tokio::sync::Mutex::default(),
         }
@@ -79,7 +82,12 @@ impl Network {
     /// One line that says what is missing; the next call tries again.
     pub async fn ready(&self) -> Result<Option<ClusterDns>, String> {
         let Some(cluster) = &self.cluster else { return Ok(None) };
+        let was_made = self.ready.initialized();
         let ready = self.ready.get_or_try_init(|| self.make(cluster)).await?;
+        // What has changed while it was made, `apply` has passed over.
+        if !was_made {
+            self.changed.notify_one();
+        }
         Ok(ready.as_ref().map(|ready| ready.dns.clone()))
     }
 
@@ -182,10 +190,9 @@ impl Network {
         });
         for port in on_loopback {
             if let Entry::Vacant(vacant) = relays.entry(port) {
-                match TcpListener::bind(port.0).await {
-                    Ok(listener) => drop(vacant.insert(self.spawn(relay::run(listener, port.1.into(), ready.pods.range)))),
-                    Err(error) => tracing::warn!("port {} does not work on this machine's loopback: {error}", port.0.port()),
-                }
+                // At once where it can be: the Pod may be about to use it.
+                let (first, pods) = (TcpListener::bind(port.0).await, ready.pods.range);
+                vacant.insert(self.spawn(async move { relay::run(listen_when_free(port.0, first).await, port.1.into(), pods).await }));
             }
         }
         Ok(())
@@ -204,6 +211,22 @@ impl Network {
     }
 }
 
+/// `first`: what the first try gave. The relay to an earlier Pod may still have the port, or another program for a while.
+async fn listen_when_free(address: SocketAddrV4, first: std::io::Result<TcpListener>) -> TcpListener {
+    let mut backoff = Backoff::new(RetryLimits { base: WRITE_RETRY_BASE, cap: FORWARDING_RETRY_CAP });
+    let (mut tried, mut failures) = (first, 0_u64);
+    loop {
+        match tried {
+            Ok(listener) => return listener,
+            Err(error) if failures == 1 => tracing::warn!("port {} does not work on this machine's loopback yet: {error}", address.port()),
+            Err(_) => {}
+        }
+        failures += 1;
+        tokio::time::sleep(backoff.fail()).await;
+        tried = TcpListener::bind(address).await;
+    }
+}
+
 /// Where packets of Pods to the API server end. One on this machine's loopback, or with an IPv6 address, is out of their reach: then also
 /// the listener whose connections have to be passed on to it.
 async fn api_for_pods(cluster: &ClusterNetwork, pods: PodNetwork) -> Result<(SocketAddrV4, Option<TcpListener>), String> {
@@ -215,5 +238,21 @@ async fn api_for_pods(cluster: &ClusterNetwork, pods: PodNetwork) -> Result<(Soc
             let listener = pod_side::listen((pods.gateway, 0).into()).await.map_err(failed)?;
             Ok((SocketAddrV4::new(pods.gateway, listener.local_addr().map_err(failed)?.port()), Some(listener)))
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_port_is_served_when_whoever_had_it_has_gone() {
+        let earlier = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = SocketAddrV4::new([127, 0, 0, 1].into(), earlier.local_addr().unwrap().port());
+        let first = TcpListener::bind(address).await;
+        assert!(first.is_err());
+        drop(earlier);
+        assert_eq!(listen_when_free(address, first).await.local_addr().unwrap(), address.into());
     }
 }

@@ -44,4 +44,5 @@ mod tree_size;
 mod turns;
 pub mod usage;
 pub mod volume;
+mod withdrawal;
 pub mod worker;

@@ -11,15 +11,17 @@ use piecework_runtime::{Error, resolver};
 use super::context::Context;
 use super::paths::uid_of_log_directory;
 use super::turns::Making;
+use super::withdrawal::Withdrawal;
 use super::{disk, events, records, volume};
 use crate::pod::observed::Observation;
 use crate::resolve::{dns, sandbox::sandbox_spec};
 
 /// Namespaces, network, cgroup.
-pub async fn create(context: &Context, pod: &Pod) -> Observation {
-    match context.turns.make(pod, Making::Sandbox, make(context, pod)).await {
-        Ok(ip) => Observation::SandboxReady { ip },
-        Err(message) => {
+pub async fn create(context: &Context, pod: &Pod, withdrawal: &Withdrawal) -> Observation {
+    match context.turns.make(pod, Making::Sandbox, withdrawal.unless(make(context, pod))).await {
+        None => Observation::SandboxFailed { message: "it was not wanted any more".into(), at: context.clock.now() },
+        Some(Ok(ip)) => Observation::SandboxReady { ip },
+        Some(Err(message)) => {
             events::warning(context, pod, None, "FailedCreatePodSandBox", format!("Failed to create pod sandbox: {message}"));
             Observation::SandboxFailed { message, at: context.clock.now() }
         }

@@ -13,6 +13,7 @@ use piecework_runtime::{ContainerSpec, ContainerState, ContainerStatus};
 use super::context::Context;
 use super::pod_volumes::{PodVolumes, places};
 use super::turns::Making;
+use super::withdrawal::Withdrawal;
 use super::{disk, events, follow, sources};
 use crate::limits::LOGS_OF_EARLIER_RUNS;
 use crate::pod::attempt::AttemptState;
@@ -24,6 +25,8 @@ use crate::resolve::sources::wanted;
 
 const CONFIG: &str = "CreateContainerConfigError";
 const CREATE: &str = "CreateContainerError";
+/// Nothing was wrong: the status goes on saying what it said.
+const WITHDRAWN: &str = "ContainerCreating";
 
 /// A container whose processes another one is to see.
 #[derive(Debug, Clone)]
@@ -33,17 +36,17 @@ pub struct Target {
     pub id: Option<String>,
 }
 
+/// What the worker of a Pod knows of a start beside the Pod itself.
+pub struct Circumstances {
+    pub pod_ip: Option<String>,
+    pub target: Option<Target>,
+    pub volumes: Arc<PodVolumes>,
+    pub withdrawal: Withdrawal,
+}
+
 /// Resolves everything, prepares volumes, starts.
-pub async fn start(
-    context: &Context,
-    pod: &Pod,
-    container: &Container,
-    attempt: u32,
-    pod_ip: Option<String>,
-    target: Option<Target>,
-    volumes: Arc<PodVolumes>,
-) -> Observation {
-    match try_start(context, pod, container, attempt, pod_ip, target, volumes).await {
+pub async fn start(context: &Context, pod: &Pod, container: &Container, attempt: u32, circumstances: Circumstances) -> Observation {
+    match try_start(context, pod, container, attempt, circumstances).await {
         Ok(status) => {
             let name = container.name.as_str();
             // One that has ended already is not waited for any more.
@@ -77,7 +80,7 @@ pub async fn start(
         Err((reason, message)) => {
             if reason == FAILED_MOUNT {
                 events::warning(context, pod, None, FAILED_MOUNT, message.clone());
-            } else {
+            } else if reason != WITHDRAWN {
                 events::warning(context, pod, Some(&container.name), "Failed", format!("Error: {message}"));
             }
             Observation::StartRefused { container: container.name.clone(), attempt, reason, message, at: context.clock.now() }
@@ -114,9 +117,7 @@ async fn try_start(
     pod: &Pod,
     container: &Container,
     attempt: u32,
-    pod_ip: Option<String>,
-    target: Option<Target>,
-    volumes: Arc<PodVolumes>,
+    Circumstances { pod_ip, target, volumes, withdrawal }: Circumstances,
 ) -> Result<ContainerStatus, (&'static str, String)> {
     let config = |message: String| (CONFIG, message);
     let create = |message: String| (CREATE, message);
@@ -164,8 +165,8 @@ async fn try_start(
     });
     prepared.await.map_err(create)??;
     let specification = ContainerSpec { sees_processes_of, ..specification };
-    let started = context.turns.make(pod, Making::Container, context.runtime.start_container(&specification));
-    started.await.map_err(|error| match error {
+    let started = context.turns.make(pod, Making::Container, withdrawal.unless(context.runtime.start_container(&specification)));
+    started.await.ok_or((WITHDRAWN, String::new()))?.map_err(|error| match error {
         piecework_runtime::Error::NotFound(what) if what == uid => (SANDBOX_CHANGED, "the Pod's sandbox has died; it is made anew".into()),
         error => create(error.to_string()),
     })

@@ -101,6 +101,15 @@ mod tests {
         }
     }
 
+    #[tokio::test(start_paused = true)]
+    async fn a_start_that_is_withdrawn_while_it_waits_is_not_begun() {
+        let (turns, pod, withdrawal) = (Turns::default(), Pod::default(), crate::shell::withdrawal::Withdrawal::default());
+        let slow = (0..CONCURRENT_STARTS).map(|_| turns.make(&pod, Making::Container, tokio::time::sleep(START_TURN / 2)));
+        let waits = turns.make(&pod, Making::Container, withdrawal.unless(async { "begun" }));
+        let (_, done, ()) = future::join3(future::join_all(slow), waits, async { withdrawal.set(true) }).await;
+        assert_eq!(done, None);
+    }
+
     #[test]
     fn no_image_and_no_registry_has_all_pulls() {
         let (turns, mut held) = (Turns::default(), Vec::new());

@@ -46,11 +46,7 @@ impl DirectoryWatch {
         loop {
             let mut ready = self.0.readable().await?;
             let mut buffer = [0u8; EVENT_BYTES];
-            let read = ready.try_io(|fd| {
-                // SAFETY: the buffer is writable for its whole length.
-                let count = unsafe { libc::read(fd.as_raw_fd(), buffer.as_mut_ptr().cast(), buffer.len()) };
-                if count < 0 { Err(io::Error::last_os_error()) } else { Ok(count) }
-            });
+            let read = ready.try_io(|fd| Ok(nix::unistd::read(fd.as_raw_fd(), &mut buffer)?));
             match read {
                 Ok(result) => return result.map(|_| ()),
                 Err(_would_block) => continue,

@@ -106,8 +106,8 @@ pub fn set_attributes(mount: Mounted<'_>, set: Attributes, propagation: u64, rec
 /// Makes `path` the root and the old root unreachable for the process's mount namespace.
 pub fn pivot_root(path: &Path) -> io::Result<()> {
     std::env::set_current_dir(path)?;
-    // SAFETY: both are terminated strings; with the same directory twice the old root lies over the new one until it is detached.
-    done(unsafe { libc::syscall(libc::SYS_pivot_root, c".".as_ptr(), c".".as_ptr()) })?;
+    // With the same directory twice the old root lies over the new one until it is detached.
+    nix::unistd::pivot_root(".", ".")?;
     nix::mount::umount2(".", nix::mount::MntFlags::MNT_DETACH)?;
     std::env::set_current_dir("/")
 }

@@ -79,11 +79,13 @@ impl Program {
         let home = variable("HOME", &who.home)?;
         let environment = self.environment.with(&home);
         streams.give_to(who.uid).map_err(|error| format!("give the output to the container's user: {error}"))?;
-        enter_directory(&self.working_directory)?;
+        let entered = enter_directory(&self.working_directory);
         limit_resources(&self.rlimits)?;
         kernel::new_session_keyring().map_err(|error| format!("make a keyring: {error}"))?;
         nix::sys::stat::umask(Mode::from_bits_truncate(UMASK));
         self.become_user(&who)?;
+        // On NFS root may be nobody, and only the user may enter.
+        entered.or_else(|why| enter_directory(&self.working_directory).map_err(|_| why))?;
         let program = self.arguments.first().map_or("", |first| first.to_str().unwrap_or_default());
         let program = command::find(program, &self.environment.path)?;
         let program =

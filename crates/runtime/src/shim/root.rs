@@ -161,6 +161,10 @@ fn show_cgroups(cgroups: &[Tree], top: &OwnedFd, privileged: bool) -> io::Result
                 fs::create_dir(&target)?;
                 kernel::attach(controller.tree.as_fd(), &target)?;
             }
+            // Where the machine has both in one tree, as with systemd, some programs know it only by this name.
+            if Path::new(CGROUPS).join("cpu/cpuacct.usage").exists() {
+                std::os::unix::fs::symlink("cpu", Path::new(CGROUPS).join("cpu,cpuacct"))?;
+            }
         }
     }
     // With write access root inside could lift its limits.

@@ -19,7 +19,7 @@ use crate::{Error, Seccomp, Security};
 
 /// clone(2) flags that make namespaces: CLONE_NEWNS, CGROUP, UTS, IPC, USER, PID, NET.
 const CLONE_NAMESPACES: u64 = 0x7e02_0000;
-/// personality(2) values that harm nobody: Linux, Linux32, their no-randomization variants, and the query.
+/// personality(2) values that harm nobody: Linux, Linux32, both with an old release number, and the query. As other runtimes have it.
 const PERSONALITIES: &[u64] = &[0x0, 0x0008, 0x2_0000, 0x2_0008, 0xffff_ffff];
 /// socket(2) families that lead past the container: the kernel's cryptography, whose faults have let anybody change files in the page
 /// cache (CVE-2026-31431), and the hypervisor.

@@ -27,7 +27,7 @@ use crate::pod::spec;
 use crate::pod::step::PodAction;
 use crate::resolve::container::container_id;
 use crate::shell::signal::{self, SIGKILL};
-use crate::shell::start::{self, Target};
+use crate::shell::start::{self, Circumstances, Target};
 use crate::shell::{deletion, events, follow, hook, image, probe, records, refresh, sandbox};
 
 impl Worker {
@@ -51,7 +51,8 @@ impl Worker {
             (PodAction::CreateSandbox, Some(pod)) => {
                 self.earlier_address = self.address();
                 self.observed.apply(Observation::SandboxCreating);
-                self.make(async move { sandbox::create(&context, &pod).await });
+                let withdrawal = self.withdrawal.clone();
+                self.make(async move { sandbox::create(&context, &pod, &withdrawal).await });
             }
             (PodAction::PullImage { container }, Some(pod)) => {
                 let Some((specification, _)) = self.described(&pod, &container) else { return };
@@ -62,9 +63,9 @@ impl Worker {
                 let Some((specification, target)) = self.described(&pod, &container) else { return };
                 let id = container_id(&uid, &container, attempt);
                 self.observed.apply(Observation::Starting { container, attempt, id });
-                let ip = Some(self.address());
-                let volumes = Arc::clone(&self.volumes);
-                self.make(async move { start::start(&context, &pod, &specification, attempt, ip, target, volumes).await });
+                let (volumes, withdrawal) = (Arc::clone(&self.volumes), self.withdrawal.clone());
+                let circumstances = Circumstances { pod_ip: Some(self.address()), target, volumes, withdrawal };
+                self.make(async move { start::start(&context, &pod, &specification, attempt, circumstances).await });
             }
             (PodAction::RunPostStart { container, attempt, id }, Some(pod)) => {
                 let Some(specification) = spec::find_container(&pod, &container).cloned() else { return };

@@ -22,6 +22,7 @@ use super::desired::Desired;
 use super::gate::Gate;
 use super::pod_volumes::PodVolumes;
 use super::status_delay::StatusDelay;
+use super::withdrawal::Withdrawal;
 use super::{events, follow, placement};
 use crate::pod::attempt::AttemptState;
 use crate::pod::join::join;
@@ -47,6 +48,8 @@ pub struct Worker {
     observed: Observed,
     /// Actions that must not be cut off half-way when the agent stops.
     making: JoinSet<Done>,
+    /// Of those of them that still wait for their turn.
+    withdrawal: Withdrawal,
     /// Waits, pulls and writes, which may be.
     waiting: JoinSet<Done>,
     /// Results that needed no task.
@@ -118,6 +121,7 @@ impl Worker {
             desired,
             observed,
             making: JoinSet::new(),
+            withdrawal: Withdrawal::default(),
             waiting: JoinSet::new(),
             at_once: Vec::new(),
             followed: BTreeSet::new(),
@@ -189,6 +193,7 @@ impl Worker {
                 () = tokio::time::sleep_until(wake.unwrap_or_else(Instant::now)), if wake.is_some() => {}
             }
         }
+        self.withdrawal.set(true);
         self.waiting.abort_all();
         self.refreshing.abort_all();
         while let Some(done) = self.making.join_next().await {
@@ -224,6 +229,7 @@ impl Worker {
         set_back::adjust(&mut self.observed, now);
         let instant = Instant::now();
         let pod = self.desired.newest();
+        self.withdrawal.set(pod.as_deref().is_none_or(spec::is_deleted));
         let mut wake: Option<Instant> = None;
         // Asked once: who holds a status back must also wake up for it.
         let silent_until = self.status_delay.until().filter(|time| *time > instant);

@@ -7,7 +7,12 @@
 use std::{
     io,
     net::Ipv4Addr,
-    os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd},
+    os::fd::{AsRawFd, OwnedFd, RawFd},
+};
+
+use nix::{
+    errno::Errno,
+    sys::socket::{AddressFamily, MsgFlags, SockFlag, SockProtocol, SockType, recv, send, socket},
 };
 
 use crate::{
@@ -116,14 +121,7 @@ impl Netlink {
 
     /// Opens in the current thread's network namespace.
     pub fn open_here() -> io::Result<Self> {
-        // SAFETY: plain system call; a non-negative result is a new descriptor.
-        let socket = unsafe {
-            let fd = libc::socket(libc::AF_NETLINK, libc::SOCK_RAW | libc::SOCK_CLOEXEC, libc::NETLINK_ROUTE);
-            if fd < 0 {
-                return Err(io::Error::last_os_error());
-            }
-            OwnedFd::from_raw_fd(fd)
-        };
+        let socket = socket(AddressFamily::Netlink, SockType::Raw, SockFlag::SOCK_CLOEXEC, SockProtocol::NetlinkRoute)?;
         Ok(Netlink { socket, sequence: 0 })
     }
 
@@ -279,25 +277,21 @@ impl Netlink {
         let length = bytes.len() as u32;
         bytes[0..4].copy_from_slice(&length.to_ne_bytes());
         bytes[8..12].copy_from_slice(&self.sequence.to_ne_bytes());
-        // SAFETY: the buffer is valid for its length; a netlink socket without an address sends to the kernel.
-        if unsafe { libc::send(self.socket.as_raw_fd(), bytes.as_ptr().cast(), bytes.len(), 0) } < 0 {
-            return Err(io::Error::last_os_error());
-        }
+        // Without an address it goes to the kernel.
+        send(self.socket.as_raw_fd(), &bytes, MsgFlags::empty())?;
         Ok(())
     }
 
     fn receive(&mut self) -> io::Result<Vec<u8>> {
         loop {
             let mut buffer = vec![0u8; ANSWER_BYTES];
-            // SAFETY: the buffer is writable for its length.
-            let count = unsafe { libc::recv(self.socket.as_raw_fd(), buffer.as_mut_ptr().cast(), buffer.len(), 0) };
-            if count >= 0 {
-                buffer.truncate(count as usize);
-                return Ok(buffer);
-            }
-            match io::Error::last_os_error() {
-                error if error.kind() == io::ErrorKind::Interrupted => {}
-                error => return Err(error),
+            match recv(self.socket.as_raw_fd(), &mut buffer, MsgFlags::empty()) {
+                Ok(count) => {
+                    buffer.truncate(count);
+                    return Ok(buffer);
+                }
+                Err(Errno::EINTR) => {}
+                Err(error) => return Err(error.into()),
             }
         }
     }
