@@ -11,6 +11,7 @@ use crate::{
     work::{Again, CATCH_UP, work},
     writes::{self, FIELD_MANAGER},
 };
+use futures::TryFutureExt;
 use k8s_openapi::api::{
     core::v1::{
         Node, NodeSelector, NodeSelectorRequirement, NodeSelectorTerm, ObjectReference, PersistentVolume, PersistentVolumeClaim, Pod,
@@ -87,12 +88,15 @@ pub(crate) fn start(informers: &mut Informers, client: &Client, clock: &Arc<dyn 
     tasks.spawn(async move { work(eraser.erasures.clone(), "volumes to erase", |()| eraser.erase_all()).await });
     tasks.spawn(async move {
         shell.synced().await;
-        if shell.host.is_some()
-            && let Err(error) = shell.make_class().await
-        {
-            tracing::warn!(%error, "the storage class {DEFAULT_CLASS:?} was not made");
+        // Once, however many tries that takes: whoever deletes it afterwards means it.
+        let once: Workqueue<()> = Workqueue::new(CATCH_UP);
+        if shell.host.is_some() {
+            once.add(());
         }
-        work(queue, "volumes", |()| shell.sync()).await;
+        tokio::join!(
+            work(once, "the default storage class", |()| shell.make_class().map_ok(|()| Again::No)),
+            work(queue, "volumes", |()| shell.sync())
+        );
     });
 }
 

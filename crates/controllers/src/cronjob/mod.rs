@@ -139,7 +139,11 @@ fn watch_cron_jobs(informers: &mut Informers, queue: &Workqueue<String>, control
             let now = controller.clock.now();
             match edited(old, new, &controller.settings, now) {
                 Edit::SyncNow => queue.add(object_key(&new.metadata)),
-                Edit::SyncAt(at) => queue.add_after(object_key(&new.metadata), until(at, now)),
+                Edit::SyncAt(at) => {
+                    // At the old schedule's time the last one of the new schedule would count as missed.
+                    queue.cancel_delay(&object_key(&new.metadata));
+                    queue.add_after(object_key(&new.metadata), until(at, now));
+                }
                 Edit::Unusable(event) => controller.applier.tell(new, event),
             }
         }

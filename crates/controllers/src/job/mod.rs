@@ -206,7 +206,7 @@ fn watch_jobs(
             refused.retry(&object_key(&new.metadata));
         }
         if gone || conditions::finished(job) {
-            // Also those that have lost their controller reference: a Pod that was on its way out then was not adopted again.
+            // Also those without a controller reference, which it might have adopted.
             let uncontrolled = pods.by_index(UNCONTROLLED_TRACKED, job.metadata.namespace.as_deref().unwrap_or_default());
             for pod in pods.by_index(BY_JOB, uid).into_iter().chain(uncontrolled) {
                 if ownership::has_finalizer(&pod.metadata, TRACKING_FINALIZER) {

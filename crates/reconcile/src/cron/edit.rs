@@ -1,6 +1,6 @@
 //! What an edit of a CronJob means for its next sync (spec/jobs.md 7.3): a new schedule waits for its own next time.
 //!
-//! In: the CronJob before and after. Out: when to sync. Never: a run of a past time only because the schedule is new.
+//! In: the CronJob before and after. Out: when to sync. Never: a sync now only because the schedule is new: it would run a past time.
 
 use super::{AFTER_PLANNED, Event, Settings, times};
 use jiff::Timestamp;

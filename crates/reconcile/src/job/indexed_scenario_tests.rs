@@ -345,3 +345,16 @@ fn indexes_survive_suspension() {
     run(&mut world, |_| 0);
     assert_eq!((lists(&world), world.created.len()), (("0,2,3".into(), Some("1".into())), 6));
 }
+
+#[test]
+fn a_failed_index_that_was_cut_off_has_all_its_tries_again() {
+    let mut world = indexed_job(2, 2, |spec| spec.backoff_limit_per_index = Some(0));
+    world.settle();
+    let lost = world.of_index(1).pop().unwrap();
+    world.end(&lost, 1);
+    for size in [2, 1, 2] {
+        world.change_spec(|spec| (spec.completions, spec.parallelism) = (Some(size), Some(size)));
+        world.settle();
+    }
+    assert_eq!(annotations(&world, 1, per_index::FAILURE_COUNT), [Some("0".into()), Some("0".into())]);
+}

@@ -21,7 +21,8 @@ pub fn strip<'a>(pod: &Pod, job: Option<&Job>, others: impl IntoIterator<Item = 
             Some(job) => managed(job, settings) && conditions::finished(job),
             None => true,
         },
-        // Without a controller it is an orphan, unless a live Job is about to adopt it.
+        // Without a controller it is an orphan, unless a live Job is about to adopt it. Nobody adopts one that is being deleted.
+        None if pod.metadata.deletion_timestamp.is_some() => true,
         None => !others.into_iter().any(|job| {
             let selector = job.spec.as_ref().and_then(|spec| spec.selector.as_ref());
             job.metadata.namespace == pod.metadata.namespace
@@ -59,6 +60,8 @@ mod tests {
         pod.metadata.owner_references = None;
         assert!(!strip(&pod, None, [job], &settings), "about to be adopted");
         assert!(strip(&pod, None, [&finished], &settings), "an orphan");
+        pod.metadata.deletion_timestamp = Some(k8s_openapi::apimachinery::pkg::apis::meta::v1::Time(world.now));
+        assert!(strip(&pod, None, [job], &settings), "on its way out");
         pod = world::adopted(job, &pod);
         pod.metadata.finalizers = None;
         assert!(!strip(&pod, None, [], &settings), "has no finalizer");
