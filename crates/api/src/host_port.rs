@@ -25,10 +25,7 @@ impl HostPort {
 
 /// What the Pod takes for as long as it runs.
 pub fn of(spec: &PodSpec) -> Vec<HostPort> {
-    // Sidecars run beside the containers; other init containers have ended by then.
-    let sidecars = spec.init_containers.iter().flatten().filter(|container| container.restart_policy.as_deref() == Some("Always"));
-    let ports = spec.containers.iter().chain(sidecars).flat_map(|container| container.ports.iter().flatten());
-    ports
+    crate::pod::ports(spec)
         .filter_map(|port| {
             let of_network = || (spec.host_network == Some(true)).then_some(port.container_port);
             let number = port.host_port.filter(|port| *port > 0).or_else(of_network)?;

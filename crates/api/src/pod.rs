@@ -1,17 +1,38 @@
-//! What a typed Pod says of itself, for everybody who asks: where it is, its phase, whether it has ended or is ready.
+//! What a Pod says of itself, for everybody who asks: where it is, its phase, whether it has ended or is ready.
 //!
 //! In: a Pod. Out: plain answers. Never: what follows from them.
 
-use k8s_openapi::api::core::v1::{Pod, PodCondition};
+use k8s_openapi::api::core::v1::{Container, ContainerPort, Pod, PodCondition, PodSpec};
+use piecework_json::Value;
 
 /// One without a status has not begun.
 pub fn phase(pod: &Pod) -> &str {
     pod.status.as_ref().and_then(|status| status.phase.as_deref()).unwrap_or("Pending")
 }
 
-/// Both phases are final (spec/jobs.md 9.1).
+/// Nothing comes after these phases (spec/jobs.md 9.1).
+pub fn is_final(phase: &str) -> bool {
+    matches!(phase, "Succeeded" | "Failed")
+}
+
 pub fn has_ended(pod: &Pod) -> bool {
-    matches!(phase(pod), "Succeeded" | "Failed")
+    is_final(phase(pod))
+}
+
+/// The same of a Pod as JSON.
+pub fn says_ended(pod: &Value) -> bool {
+    pod["status"]["phase"].as_str().is_some_and(is_final)
+}
+
+/// Of an init container: it runs beside the containers, where the others have ended by then.
+pub fn is_sidecar(container: &Container) -> bool {
+    container.restart_policy.as_deref() == Some("Always")
+}
+
+/// Those of all containers that run together.
+pub fn ports(spec: &PodSpec) -> impl Iterator<Item = &ContainerPort> {
+    let sidecars = spec.init_containers.iter().flatten().filter(|container| is_sidecar(container));
+    spec.containers.iter().chain(sidecars).flat_map(|container| container.ports.iter().flatten())
 }
 
 pub fn condition<'a>(pod: &'a Pod, type_: &str) -> Option<&'a PodCondition> {
@@ -31,7 +52,7 @@ pub fn node(pod: &Pod) -> Option<&str> {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
-    use piecework_json::{Value, json};
+    use piecework_json::json;
 
     #[test]
     fn answers() {

@@ -86,7 +86,7 @@ fn shortened(seconds: i64) -> i64 {
 /// The grace period of a first deletion: none for a Pod that runs nowhere or has ended.
 fn first_grace(pod: &Value, asked: Option<i64>) -> i64 {
     let unscheduled = pod["spec"]["nodeName"].as_str().unwrap_or("").is_empty();
-    let ended = matches!(pod["status"]["phase"].as_str(), Some("Succeeded" | "Failed"));
+    let ended = piecework_api::pod::says_ended(pod);
     if unscheduled || ended {
         return 0;
     }

@@ -159,7 +159,7 @@ fn put(kind: &Kind, namespace: &str, seen: &Value, wanted: &Value) -> Outcome<Op
 
 /// It has ended or is going already: there is nothing to disrupt.
 fn is_over(pod: &Value) -> bool {
-    matches!(pod["status"]["phase"].as_str(), Some("Succeeded" | "Failed")) || meta::deleting(pod)
+    piecework_api::pod::says_ended(pod) || meta::deleting(pod)
 }
 
 fn selects(budget: &Value, pod: &Value) -> bool {

@@ -149,7 +149,7 @@ fn ready_to_log(pod: &Value, pod_name: &str, container: &str, previous: bool) ->
         .find(|status| status["name"] == container);
     let Some(status) = status else {
         // Its node turned it away. Who is told that a container is waiting asks again.
-        if matches!(pod["status"]["phase"].as_str(), Some("Succeeded" | "Failed")) {
+        if piecework_api::pod::says_ended(pod) {
             return Err(Status::bad_request(format!("container {container:?} in pod {pod_name:?} is not available")).into());
         }
         if previous {

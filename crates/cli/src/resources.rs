@@ -46,7 +46,8 @@ impl Resource {
     }
 
     /// `jobs.batch`, `pods`.
-    pub fn full_plural(&self) -> String {
+    #[cfg(test)]
+    fn full_plural(&self) -> String {
         if self.group.is_empty() { self.plural.clone() } else { format!("{}.{}", self.plural, self.group) }
     }
 

@@ -28,7 +28,7 @@ pub struct Left {
 /// that has ended and only waits to be counted does not: its Job may wait for a replacement, which cannot be made any more, and has to go
 /// first.
 pub fn others_wait_for(pod: &ObjectMeta, phase: &str) -> bool {
-    let ended = matches!(phase, "Succeeded" | "Failed") || pod.deletion_grace_period_seconds == Some(0);
+    let ended = piecework_api::pod::is_final(phase) || pod.deletion_grace_period_seconds == Some(0);
     !ended || pod.finalizers.iter().flatten().any(|finalizer| finalizer != TRACKING_FINALIZER)
 }
 

@@ -68,7 +68,7 @@ pub fn collect(
     };
     let lost = |node: &str| missing_since.get(node).is_some_and(|since| now.duration_since(*since) >= QUARANTINE);
     for pod in all {
-        match node_name(pod) {
+        match piecework_api::pod::node(pod) {
             None if pods::deleting(pod) && !pods::has_ended(pod) => add(pod, Cause::Unscheduled),
             Some(node) if !nodes.contains(node) && lost(node) => add(pod, Cause::NodeGone),
             Some(node) if out_of_service.contains(node) && pods::deleting(pod) => add(pod, Cause::OutOfService),
@@ -94,12 +94,8 @@ pub fn missing(
     before: &BTreeMap<String, Timestamp>,
     now: Timestamp,
 ) -> BTreeMap<String, Timestamp> {
-    let wanted: BTreeSet<&str> = all.iter().filter_map(|pod| node_name(pod)).filter(|node| !nodes.contains(*node)).collect();
+    let wanted: BTreeSet<&str> = all.iter().filter_map(|pod| piecework_api::pod::node(pod)).filter(|node| !nodes.contains(*node)).collect();
     wanted.into_iter().map(|node| (node.to_owned(), before.get(node).copied().filter(|since| *since <= now).unwrap_or(now))).collect()
-}
-
-fn node_name(pod: &Pod) -> Option<&str> {
-    pod.spec.as_ref()?.node_name.as_deref().filter(|node| !node.is_empty())
 }
 
 fn evicted(pod: &Pod) -> bool {
@@ -112,7 +108,7 @@ pub fn is_spared(pod: &Pod, now: Timestamp) -> bool {
     let mut conditions = pod.status.iter().flat_map(|status| status.conditions.iter().flatten());
     let Some(mark) = conditions.find(|condition| condition.type_ == "DisruptionTarget" && condition.status == "True") else { return false };
     pod.metadata.deletion_timestamp.is_none()
-        && !matches!(pod.status.as_ref().and_then(|status| status.phase.as_deref()), Some("Succeeded" | "Failed"))
+        && !piecework_api::pod::has_ended(pod)
         && mark.reason.as_deref() != Some("TerminationByKubelet")
         && mark.last_transition_time.as_ref().is_some_and(|since| now.duration_since(since.0) >= DISRUPTION_TIMEOUT)
 }

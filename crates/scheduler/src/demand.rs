@@ -4,9 +4,10 @@
 //! here.
 
 use k8s_openapi::{
-    api::core::v1::{Container, Pod, ResourceRequirements},
+    api::core::v1::{Pod, ResourceRequirements},
     apimachinery::pkg::api::resource::Quantity as Text,
 };
+use piecework_api::pod::is_sidecar;
 use piecework_api::{
     host_port::{self, HostPort},
     quantity::Quantity,
@@ -55,10 +56,6 @@ fn raise(to: &mut Amounts, other: &Amounts) {
     }
 }
 
-fn sidecar(container: &Container) -> bool {
-    container.restart_policy.as_deref() == Some("Always")
-}
-
 impl Demand {
     /// Sum of app containers and sidecars, or what the start-up needs at its peak if that is more; overhead on top. Pod-level requests
     /// replace the sum.
@@ -75,7 +72,7 @@ impl Demand {
             let mut now = requests(container.resources.as_ref());
             now.iter_mut().for_each(|(name, amount)| *amount = amount.plus(sidecars.get(name).copied().unwrap_or_default()));
             raise(&mut peak, &now);
-            if sidecar(container) {
+            if is_sidecar(container) {
                 sidecars.extend(now);
             }
         }

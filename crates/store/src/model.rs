@@ -6,6 +6,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use crate::error::Error;
+
 /// A point in the store's history. An empty new store is at 1, so 0 is never a revision.
 pub type Revision = u64;
 
@@ -114,4 +116,14 @@ pub struct Change {
     pub entry: Option<Entry>,
     /// State before the change.
     pub previous: Option<Entry>,
+}
+
+/// A transaction names each key once.
+pub(crate) fn refuse_duplicates(ops: &[Op]) -> Result<(), Error> {
+    let mut keys: Vec<&str> = ops.iter().map(|op| &**op.key()).collect();
+    keys.sort_unstable();
+    match keys.windows(2).find(|pair| pair[0] == pair[1]) {
+        Some(twice) => Err(Error::Backend(format!("a transaction names key {} twice", twice[0]))),
+        None => Ok(()),
+    }
 }

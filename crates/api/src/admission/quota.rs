@@ -47,7 +47,7 @@ fn one() -> Quantity {
 
 /// A Pod that has ended uses nothing but its own name.
 fn pod(pod: &Value, used: &mut Amounts) {
-    if ended(pod) {
+    if crate::pod::says_ended(pod) {
         return;
     }
     used.insert("pods".to_owned(), one());
@@ -60,10 +60,6 @@ fn pod(pod: &Value, used: &mut Amounts) {
     for (name, amount) in pod_resources::effective(&pod["spec"], "limits") {
         used.insert(format!("limits.{name}"), amount);
     }
-}
-
-fn ended(pod: &Value) -> bool {
-    matches!(pod["status"]["phase"].as_str(), Some("Succeeded" | "Failed"))
 }
 
 fn service(spec: &Value, used: &mut Amounts) {
@@ -164,7 +160,7 @@ pub fn share(quota: &Value, kind: &Kind, object: Option<&Value>) -> Amounts {
 /// period. Mostly their node is lost, and whoever replaces them needs the room. The note keeps the rest exact: what such a Pod used is
 /// given back now, and not once more when it goes.
 pub fn write_off(quota: &mut Value, pods: &[Value], now: Timestamp) {
-    let overdue = pods.iter().filter(|pod| !ended(pod) && is_overdue(pod, now)).map(meta::uid);
+    let overdue = pods.iter().filter(|pod| !crate::pod::says_ended(pod) && is_overdue(pod, now)).map(meta::uid);
     let uids: Vec<&str> = overdue.take(MAX_WRITTEN_OFF).collect();
     if !uids.is_empty() {
         quota["metadata"]["annotations"][WRITTEN_OFF] = json!(uids.join(","));

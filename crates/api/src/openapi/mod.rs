@@ -41,14 +41,7 @@ pub fn v3_index() -> Value {
     json!({"paths": paths})
 }
 
-/// One group-version ("api/v1", "apis/batch/v1"): (document, hash). None when it is not served.
-pub fn v3_document(group_version_path: &str) -> Option<(Value, String)> {
-    let (text, hash) = v3_text(group_version_path)?;
-    let document = serde_json::from_str(text).expect("the document was printed by the same library");
-    Some((document, hash.to_owned()))
-}
-
-/// The same as finished JSON text: what a server should send, because documents are hundreds of kilobytes.
+/// One group-version ("api/v1", "apis/batch/v1"): its JSON text, of hundreds of kilobytes, and its hash. None when it is not served.
 pub fn v3_text(group_version_path: &str) -> Option<(&'static str, &'static str)> {
     documents().get(group_version_path).map(|document| (document.text.as_str(), document.hash.as_str()))
 }

@@ -7,6 +7,12 @@ use piecework_json::{Value, json};
 
 use super::*;
 
+fn v3_document(group_version_path: &str) -> Option<(Value, String)> {
+    let (text, hash) = v3_text(group_version_path)?;
+    let document = serde_json::from_str(text).expect("the document was printed by the same library");
+    Some((document, hash.to_owned()))
+}
+
 #[test]
 fn the_index_names_every_group_version_and_its_hash() {
     let index = v3_index();

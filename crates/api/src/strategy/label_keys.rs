@@ -3,6 +3,7 @@
 //!
 //! In: the Pod. Out: the same Pod with longer selectors. Never: a rule about the keys (`validation::neighbours`).
 
+use crate::defaults::each;
 use piecework_json::{Value, json};
 
 /// Terms of affinity to other Pods, and spread constraints.
@@ -25,10 +26,6 @@ pub fn select(pod: &mut Value) {
             extend(constraint, &labels);
         }
     }
-}
-
-fn each<'a>(object: &'a mut Value, list: &str) -> impl Iterator<Item = &'a mut Value> {
-    object.get_mut(list).and_then(Value::as_array_mut).into_iter().flatten()
 }
 
 /// Without a selector nothing is selected, so there is nothing to narrow. A key that the Pod has no label for says nothing.

@@ -114,7 +114,7 @@ impl Summary {
         if meta::deleting(pod) {
             if status["reason"] == "NodeLost" {
                 summary.reason = "Unknown".into();
-            } else if !matches!(status["phase"].as_str(), Some("Succeeded" | "Failed")) {
+            } else if !crate::pod::says_ended(pod) {
                 summary.reason = "Terminating".into();
             }
         }

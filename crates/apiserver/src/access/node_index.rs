@@ -94,7 +94,7 @@ impl NodeIndex {
 
 fn read(pod: &Value) -> Option<Pod> {
     let node = pod["spec"]["nodeName"].as_str().filter(|node| !node.is_empty())?;
-    let ended = matches!(pod["status"]["phase"].as_str(), Some("Succeeded" | "Failed"));
+    let ended = piecework_api::pod::says_ended(pod);
     let uses = if ended { BTreeSet::new() } else { references(&pod["spec"]) };
     Some(Pod { node: node.into(), uses })
 }

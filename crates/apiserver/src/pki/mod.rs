@@ -133,6 +133,7 @@ impl Pki {
     ///
     /// # Errors
     /// When the names do not fit into a certificate.
+    #[cfg(test)]
     pub fn client_certificate(&self, user: &str, groups: &[&str]) -> Result<(String, String), Error> {
         self.sign_client(user, groups, clock::now())
     }

@@ -26,7 +26,7 @@ pub fn pod(pod: &Value, out: &mut Text) {
     }
     out.map(0, "Labels", &metadata["labels"]);
     out.annotations(0, &metadata["annotations"]);
-    if metadata["deletionTimestamp"].is_string() && !matches!(status["phase"].as_str(), Some("Succeeded" | "Failed")) {
+    if metadata["deletionTimestamp"].is_string() && !status["phase"].as_str().is_some_and(piecework_api::pod::is_final) {
         out.line(0, "Status", format!("Terminating (since {})", time(&metadata["deletionTimestamp"])));
         if let Some(seconds) = metadata["deletionGracePeriodSeconds"].as_i64() {
             out.line(0, "Termination Grace Period", format!("{seconds}s"));

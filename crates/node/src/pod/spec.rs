@@ -110,7 +110,7 @@ pub fn init_containers(spec: &PodSpec) -> &[Container] {
 
 /// The role of an init container.
 pub fn init_role(container: &Container) -> Role {
-    if container.restart_policy.as_deref() == Some("Always") { Role::Sidecar } else { Role::Init }
+    if piecework_api::pod::is_sidecar(container) { Role::Sidecar } else { Role::Init }
 }
 
 /// Every container with its role, in the order of their starts.

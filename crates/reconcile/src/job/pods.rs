@@ -78,7 +78,7 @@ pub fn finish_time(pod: &Pod) -> Timestamp {
 
 fn is_sidecar(pod: &Pod, name: &str) -> bool {
     let containers = pod.spec.as_ref().and_then(|spec| spec.init_containers.as_deref()).unwrap_or_default();
-    containers.iter().any(|container| container.name == name && container.restart_policy.as_deref() == Some("Always"))
+    containers.iter().any(|container| container.name == name && piecework_api::pod::is_sidecar(container))
 }
 
 pub fn created(pod: &Pod) -> Timestamp {

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use crate::error::Error;
 use crate::memory::Memory;
-use crate::model::{Change, Committed, Entry, Op, Revision, Transaction};
+use crate::model::{Change, Committed, Entry, Op, Revision, Transaction, refuse_duplicates};
 use crate::recorded::{Recorded, Stored};
 
 /// The outcome of a group: `changes` in order, and the counters after it.
@@ -48,7 +48,7 @@ impl<'a> Staging<'a> {
     pub(super) fn apply(&mut self, transaction: &Transaction) -> Result<Committed, Error> {
         let present: Vec<Option<Stored>> = transaction.ops.iter().map(|op| self.present(op.key()).cloned()).collect();
         let ops = || transaction.ops.iter().zip(present.iter().map(Option::as_ref));
-        distinct(transaction)?;
+        refuse_duplicates(&transaction.ops)?;
         ops().try_for_each(|(op, present)| check(op, present))?;
         if !ops().any(|(op, present)| changes(op, present)) {
             let newest = present.iter().flatten().map(|stored| stored.entry.mod_revision).max();
@@ -84,15 +84,6 @@ impl<'a> Staging<'a> {
             row,
             previous_row,
         });
-    }
-}
-
-fn distinct(transaction: &Transaction) -> Result<(), Error> {
-    let mut keys: Vec<&str> = transaction.ops.iter().map(|op| &**op.key()).collect();
-    keys.sort_unstable();
-    match keys.windows(2).find(|pair| pair[0] == pair[1]) {
-        Some(twice) => Err(Error::Backend(format!("a transaction names key {} twice", twice[0]))),
-        None => Ok(()),
     }
 }
 

@@ -18,7 +18,7 @@ use super::read_index::look;
 use super::shared::{Expected, Shared};
 use super::wire::{self, Request, RequestOp, ResponseOp, TxnRequest, TxnResponse};
 use crate::error::Error;
-use crate::model::{Committed, Entry, Op, Revision, Transaction};
+use crate::model::{Committed, Entry, Op, Revision, Transaction, refuse_duplicates};
 
 /// State of the keys of a transaction.
 type States = BTreeMap<Arc<str>, Option<Entry>>;
@@ -45,15 +45,6 @@ fn decide(ops: &[Op], states: &States) -> Decision {
         return Decision::Write;
     }
     Decision::Nothing(ops.iter().filter_map(state).map(|entry| entry.mod_revision).max())
-}
-
-fn refuse_duplicates(ops: &[Op]) -> Result<(), Error> {
-    let mut keys: Vec<&str> = ops.iter().map(|op| &**op.key()).collect();
-    keys.sort_unstable();
-    match keys.windows(2).find(|pair| pair[0] == pair[1]) {
-        Some(twice) => Err(Error::Backend(format!("a transaction names key {} twice", twice[0]))),
-        None => Ok(()),
-    }
 }
 
 /// States as etcd holds them, and the store's newest revision at that moment.
