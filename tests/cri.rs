@@ -223,7 +223,11 @@ spec:
         let (target, look) = (format!("--target={container}"), "tr '\\0' ' ' < /proc/1/cmdline");
         let added = ["debug", "stays", "--image=busybox:test", "--profile=sysadmin", &target, "--container=look", "--", "sh", "-c", look];
         k.ok(&added);
-        k.watch_until(&["pod", "stays"], "{.status.ephemeralContainerStatuses[0].state.terminated.exitCode}", |code| code == "0");
+        k.watch_until(
+            &["pods", "--field-selector=metadata.name=stays"],
+            "{.status.ephemeralContainerStatuses[0].state.terminated.exitCode}",
+            |code| code == "0",
+        );
         let seen = k.ok(&["logs", "stays", "-c", "look"]);
         assert!(seen.contains("sh -c"), "{seen}");
     }
@@ -261,7 +265,11 @@ spec:
     k.apply(stops);
     k.wait("condition=ready", "pod/stops");
     k.ok(&["patch", "pod", "stops", "-p", r#"{"spec": {"activeDeadlineSeconds": 1}}"#]);
-    let code = k.watch_until(&["pod", "stops"], "{.status.containerStatuses[0].state.terminated.exitCode}", |code| !code.is_empty());
+    let code = k.watch_until(
+        &["pods", "--field-selector=metadata.name=stops"],
+        "{.status.containerStatuses[0].state.terminated.exitCode}",
+        |code| !code.is_empty(),
+    );
     assert_eq!(code.as_deref(), Some("7"));
     // A Service by its name, from another Pod and from the Pod behind it; the API server.
     k.ok(&["expose", "pod", "stays", "--port=80", "--target-port=7000"]);
@@ -297,6 +305,7 @@ spec:
         let _ = nix::sys::signal::kill(nix::unistd::Pid::from_raw(process), nix::sys::signal::Signal::SIGKILL);
     }
     let state = "{.status.containerStatuses[0].restartCount} {.status.containerStatuses[0].ready}";
+    let stays = ["-n", "cri", "pods", "--field-selector=metadata.name=stays"];
     assert!(k.watch_until(&stays, state, |state| state.ends_with(" true") && !state.starts_with('0')).is_some());
 
     server.stop();

@@ -464,7 +464,7 @@ fn debug(k: &Kubectl) {
     let look = "tr '\\0' ' ' < /proc/1/cmdline; exit 3";
     k.ok(&["debug", &pod, "--image=busybox", &target, "--container=look", "--", "sh", "-c", look]);
     let ended = "{.status.ephemeralContainerStatuses[0].state.terminated.exitCode}";
-    k.watch_until(&["pod", &pod], ended, |code| code == "3");
+    k.watch_until(&["pods", &format!("--field-selector=metadata.name={pod}")], ended, |code| code == "3");
     assert_eq!(k.ok(&["logs", &pod, "-c", "look"]).trim(), "sleep 100000");
     assert_eq!(k.jsonpath(&["pod", &pod], "{.status.phase}"), "Running", "it does not decide about the Pod");
     // With a terminal, and with processes of its own.

@@ -200,7 +200,8 @@ fn pods_are_reached(k: &Kubectl, one: &Machine) {
 
 /// HTTP through the API server: to a Pod, to whatever is behind a Service, to a node's agent.
 fn passed_on(k: &Kubectl) {
-    let behind = k.watch_until(&["endpoints", "web"], "{.subsets[*].addresses[*].ip}", |line| !line.is_empty());
+    let behind =
+        k.watch_until(&["endpoints", "--field-selector=metadata.name=web"], "{.subsets[*].addresses[*].ip}", |line| !line.is_empty());
     assert!(behind.is_some());
     let raw = |path: &str| format!("--raw=/api/v1/namespaces/{}/{path}", k.namespace);
     for target in ["pods/web:8080", "services/web:80", "services/web"] {

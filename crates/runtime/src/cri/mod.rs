@@ -370,7 +370,7 @@ impl Runtime for CriRuntime {
         if signal == libc::SIGKILL {
             return self.client.runtime::<_, wire::Empty>("StopContainer", request(0)).await.map(drop);
         }
-        if signal != crate::SIGNAL_OF_IMAGE && self.signal_directly(&own.id, signal).await? {
+        if signal != crate::SIGNAL_OF_IMAGE && self.signal_directly(&own.id, signal).await {
             return Ok(());
         }
         // The runtime sends the stop signal of the image, and answers when the container has ended.

@@ -8,14 +8,14 @@ use std::{fs, io, os::fd::AsFd};
 use serde_json::Value;
 
 use super::{CriRuntime, wire};
-use crate::{Error, linux::process};
+use crate::linux::process;
 
 impl CriRuntime {
-    /// `container`: the runtime's own id. False: its first process is none that this one sees.
-    pub(super) async fn signal_directly(&self, container: &str, signal: i32) -> Result<bool, Error> {
+    /// `container`: the runtime's own id. False: its first process is not known, or none that this one sees.
+    pub(super) async fn signal_directly(&self, container: &str, signal: i32) -> bool {
         let request = wire::ContainerStatusRequest { container_id: container.to_owned(), verbose: true };
-        let answer: wire::ContainerStatusResponse = self.client.runtime("ContainerStatus", request).await?;
-        Ok(first_process(&answer.info).is_some_and(|pid| send(pid, container, signal).unwrap_or(false)))
+        let answer = self.client.runtime::<_, wire::ContainerStatusResponse>("ContainerStatus", request).await;
+        answer.ok().and_then(|answer| first_process(&answer.info)).is_some_and(|pid| send(pid, container, signal).unwrap_or(false))
     }
 }
 
