@@ -4,7 +4,7 @@ SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
 CARGO ?= cargo
 
-.PHONY: help demo test lint unit e2e test-cluster test-machine soak leaks fuzz bench build schema deny
+.PHONY: help demo test lint unit e2e test-cluster test-machine soak leaks fuzz bench build build-trained schema deny
 
 help:           ## this list
 	@grep -E '^[a-z0-9-]+:.*##' Makefile | sed -E 's/:.*##/\t/' | expand -t16
@@ -12,6 +12,10 @@ help:           ## this list
 build:          ## the release binary: target/release/piecework
 	@scripts/setup build
 	$(CARGO) build --release --locked --bin piecework
+
+build-trained:  ## the same, optimised by a profile of its own work; takes twice as long: target/trained/piecework
+	@scripts/setup build run trained
+	scripts/build-trained
 
 # The demo takes the development build, which is there much sooner.
 demo:           ## the seed's pi Job, from manifest to 2000 places, then everything removed
