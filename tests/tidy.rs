@@ -149,12 +149,21 @@ fn selects_are_biased() {
 
 #[test]
 fn tests_do_not_sleep() {
+    let is_test = |path: &Path| path.components().any(|part| part.as_os_str().to_string_lossy().contains("test"));
+    // Beside the code, tests may let paused time pass, which takes none.
+    let sleeps_inline = |text: &str| {
+        let tests = text.split_once("#[cfg(test)]\nmod tests {").unwrap_or_default().1;
+        let awaits_sleep = tests.lines().any(|line| line.contains("sleep(") && line.contains(".await"));
+        tests.contains("thread::sleep") || (awaits_sleep && !tests.contains("start_paused") && !tests.contains("time::pause()"))
+    };
     let broken = sources()
         .iter()
-        .filter(|(path, _)| {
-            path.components().any(|part| part.as_os_str().to_string_lossy().contains("test")) && path != Path::new("tests/tidy.rs")
-        })
-        .filter(|(_, text)| text.contains("thread::sleep") || text.contains("time::sleep("))
+        .filter(|(path, _)| path != Path::new("tests/tidy.rs"))
+        .filter(
+            |(path, text)| {
+                if is_test(path) { text.contains("thread::sleep") || text.contains("time::sleep(") } else { sleeps_inline(text) }
+            },
+        )
         .map(|(path, _)| path.display().to_string())
         .collect();
     check("tests wait for events, not for time", broken);

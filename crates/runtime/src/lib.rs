@@ -10,6 +10,7 @@ pub mod cri;
 mod error;
 mod excursion;
 pub mod forwarding;
+mod kernel_release;
 pub mod linux;
 pub mod mounts;
 pub mod pod_side;

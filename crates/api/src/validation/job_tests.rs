@@ -3,7 +3,7 @@
 
 use super::{
     rules,
-    samples::{job, texts, with},
+    samples::{assert_errors, job, texts, with},
     update,
 };
 use crate::kinds::{Kind, by_kind};
@@ -16,11 +16,6 @@ pub(super) fn kind() -> &'static Kind {
 /// Starts of the errors of the seed's Job with changes.
 fn created(changes: &[(&str, Value)]) -> Vec<String> {
     texts(rules(kind(), &with(job(), changes), None))
-}
-
-pub(super) fn assert_errors(found: Vec<String>, expected: &[&str], what: &str) {
-    let fits = found.len() == expected.len() && found.iter().zip(expected).all(|(f, e)| f.starts_with(e));
-    assert!(fits, "{what}\nfound {found:#?}\nexpected {expected:#?}");
 }
 
 #[test]

@@ -3,7 +3,7 @@
 
 use super::{
     create, rules,
-    samples::{pod, texts, with},
+    samples::{assert_errors, pod, texts, with},
     status_update,
 };
 use crate::kinds::{Kind, by_kind};
@@ -11,11 +11,6 @@ use piecework_json::{Value, json};
 
 fn kind() -> &'static Kind {
     by_kind("v1", "Pod").unwrap()
-}
-
-fn assert_errors(found: Vec<String>, expected: &[&str], what: &str) {
-    let fits = found.len() == expected.len() && found.iter().zip(expected).all(|(f, e)| f.starts_with(e));
-    assert!(fits, "{what}\nfound {found:#?}\nexpected {expected:#?}");
 }
 
 #[test]

@@ -66,3 +66,9 @@ pub(crate) fn with(mut object: Value, changes: &[(&str, Value)]) -> Value {
 pub(crate) fn texts(errors: Vec<crate::status::FieldError>) -> Vec<String> {
     errors.iter().map(ToString::to_string).collect()
 }
+
+/// Each error begins as expected, and there is no other.
+pub(crate) fn assert_errors(found: Vec<String>, expected: &[&str], what: &str) {
+    let fits = found.len() == expected.len() && found.iter().zip(expected).all(|(f, e)| f.starts_with(e));
+    assert!(fits, "{what}\nfound {found:#?}\nexpected {expected:#?}");
+}

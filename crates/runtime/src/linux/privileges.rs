@@ -4,7 +4,7 @@
 //! Never: tries something and leaves traces.
 
 use super::cgroup_tree;
-use crate::{Error, shim::kernel};
+use crate::{Error, kernel_release, shim::kernel};
 
 /// CAP_SYS_ADMIN and CAP_NET_ADMIN: without them neither namespaces nor interfaces can be made.
 const NEEDED: &[(u32, &str)] = &[(21, "CAP_SYS_ADMIN"), (12, "CAP_NET_ADMIN")];
@@ -25,21 +25,15 @@ pub fn check_privileges() -> Result<(), Error> {
             "{name} is missing: run piecework on the host or in a privileged container, or start the server with --no-agent"
         ));
     }
-    let release = std::fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default();
-    if version(&release).is_some_and(|version| version < OLDEST_KERNEL) {
-        let (major, minor) = OLDEST_KERNEL;
-        return unsupported(format!("Linux {} is too old for containers: {major}.{minor} or newer is needed", release.trim()));
+    if let Some((major, minor)) = kernel_release::running().filter(|version| *version < OLDEST_KERNEL) {
+        let (least_major, least_minor) = OLDEST_KERNEL;
+        return unsupported(format!("Linux {major}.{minor} is too old for containers: {least_major}.{least_minor} or newer is needed"));
     }
     // Most distributions have it as a module, which nothing has loaded on a machine that never ran containers.
     if let Err(error) = kernel::filesystem_context("overlay") {
         return unsupported(format!("the kernel has no overlay filesystem ({error}): run `modprobe overlay` to see why"));
     }
     cgroup_tree::detect().map(|_| ())
-}
-
-fn version(release: &str) -> Option<(u32, u32)> {
-    let mut numbers = release.split(|character: char| !character.is_ascii_digit()).map(str::parse);
-    Some((numbers.next()?.ok()?, numbers.next()?.ok()?))
 }
 
 fn effective_capabilities(status: &str) -> Option<u64> {
@@ -50,14 +44,6 @@ fn effective_capabilities(status: &str) -> Option<u64> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn kernel_versions() {
-        for (release, expected) in [("6.18.44-fc\n", Some((6, 18))), ("5.12-rc1", Some((5, 12))), ("4.19.0", Some((4, 19))), ("odd", None)]
-        {
-            assert_eq!(version(release), expected, "{release}");
-        }
-    }
 
     #[test]
     fn the_effective_set_is_read() {

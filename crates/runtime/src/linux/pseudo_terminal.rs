@@ -5,7 +5,7 @@
 
 use std::{
     io,
-    os::fd::{AsRawFd, OwnedFd},
+    os::fd::{AsFd, AsRawFd, OwnedFd},
     pin::Pin,
     sync::Arc,
     task::{Context, Poll, ready},
@@ -14,7 +14,7 @@ use std::{
 use nix::fcntl::{FcntlArg, OFlag, fcntl};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf, unix::AsyncFd};
 
-use crate::{Error, Terminal, error::Context as _};
+use crate::{Error, Terminal, error::Context as _, shim::kernel};
 
 /// Clones are the same terminal.
 #[derive(Debug, Clone)]
@@ -30,12 +30,7 @@ impl PseudoTerminal {
 
 impl Terminal for PseudoTerminal {
     fn resize(&self, columns: u16, rows: u16) -> Result<(), Error> {
-        let size = libc::winsize { ws_row: rows, ws_col: columns, ws_xpixel: 0, ws_ypixel: 0 };
-        // SAFETY: the descriptor is open; the kernel reads one `winsize`.
-        if unsafe { libc::ioctl(self.0.as_raw_fd(), libc::TIOCSWINSZ, &raw const size) } != 0 {
-            return Err(io::Error::last_os_error()).context(|| "resize a terminal".into());
-        }
-        Ok(())
+        kernel::resize_terminal(self.0.as_fd(), columns, rows).context(|| "resize a terminal".into())
     }
 }
 

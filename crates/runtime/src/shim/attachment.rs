@@ -9,7 +9,7 @@ use std::{
     fs::File,
     io::{self, Read, Write},
     os::{
-        fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd},
+        fd::{AsFd, OwnedFd},
         unix::net::{UnixListener, UnixStream},
     },
     path::Path,
@@ -193,7 +193,7 @@ impl Attachment {
                 }
                 Ok(Some((Kind::Size, content))) => {
                     if let (Some(terminal), Some((columns, rows))) = (&self.terminal, attach_frames::parse_size(&content)) {
-                        resize(terminal.as_fd(), columns, rows);
+                        let _ = super::kernel::resize_terminal(terminal.as_fd(), columns, rows);
                     }
                 }
                 Ok(Some(_)) => {}
@@ -293,10 +293,4 @@ pub fn milliseconds(duration: SignedDuration) -> PollTimeout {
     // One more: a wait that ends early would be made again.
     let whole = duration.as_millis().clamp(0, i128::from(u16::MAX) - 1) as u16 + 1;
     PollTimeout::from(whole)
-}
-
-fn resize(terminal: BorrowedFd<'_>, columns: u16, rows: u16) {
-    let size = libc::winsize { ws_row: rows, ws_col: columns, ws_xpixel: 0, ws_ypixel: 0 };
-    // SAFETY: the descriptor is open; the kernel reads one `winsize`.
-    unsafe { libc::ioctl(terminal.as_raw_fd(), libc::TIOCSWINSZ, &raw const size) };
 }

@@ -14,7 +14,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::seccomp::ARCHITECTURE;
-use crate::{Error, error::Context as _};
+use crate::{Error, error::Context as _, kernel_release};
 
 /// Largest profile that is read, in bytes.
 const MAX_PROFILE_BYTES: u64 = 1 << 20;
@@ -81,8 +81,7 @@ pub fn load(path: &Path, capabilities: &BTreeSet<&'static str>) -> Result<Vec<Bp
     let step = || format!("read seccomp profile {}", path.display());
     let mut text = Vec::new();
     std::fs::File::open(path).and_then(|file| file.take(MAX_PROFILE_BYTES).read_to_end(&mut text)).context(step)?;
-    let release = std::fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default();
-    compile(&text, capabilities, kernel_version(&release))
+    compile(&text, capabilities, kernel_release::running().unwrap_or_default())
         .map_err(|error| Error::Failed(format!("seccomp profile {}: {error}", path.display())))
 }
 
@@ -179,7 +178,8 @@ fn argument(argument: &Argument) -> Result<Value, String> {
 fn applies(rule: &Rule, capabilities: &BTreeSet<&'static str>, kernel: (u32, u32)) -> Result<bool, String> {
     let has = |name: &String| capabilities.contains(name.strip_prefix("CAP_").unwrap_or(name));
     let here = |name: &String| ARCHITECTURE_NAMES.contains(&name.as_str());
-    let new_enough = |condition: &Condition| condition.min_kernel.as_deref().map(|least| kernel >= kernel_version(least));
+    let new_enough =
+        |condition: &Condition| condition.min_kernel.as_deref().map(|least| kernel >= kernel_release::parse(least).unwrap_or_default());
     let (includes, excludes) = (&rule.includes, &rule.excludes);
     if excludes.min_kernel.is_some() {
         return Err("excludes.minKernel is not known".into());
@@ -189,11 +189,6 @@ fn applies(rule: &Rule, capabilities: &BTreeSet<&'static str>, kernel: (u32, u32
         && new_enough(includes).unwrap_or(true)
         && !excludes.caps.iter().any(has)
         && !excludes.arches.iter().any(here))
-}
-
-fn kernel_version(text: &str) -> (u32, u32) {
-    let mut numbers = text.split(|character: char| !character.is_ascii_digit()).map(|number| number.parse().unwrap_or(0));
-    (numbers.next().unwrap_or(0), numbers.next().unwrap_or(0))
 }
 
 #[cfg(test)]
