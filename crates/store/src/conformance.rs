@@ -58,6 +58,7 @@ pub(crate) fn compacted<T: std::fmt::Debug>(outcome: Result<T, Error>) -> (Revis
 pub(crate) async fn all(place: &impl Place) {
     expectations(place).await;
     a_key_twice_is_refused(place).await;
+    a_check_is_a_condition_only(place).await;
     pages_at_one_revision(place).await;
     a_watch_replays_then_follows(place).await;
     compaction_forgets_what_is_before(place).await;
@@ -144,6 +145,18 @@ async fn expectations(place: &impl Place) {
             assert_eq!(b_exists, b_written, "{name}");
         }
     }
+}
+
+async fn a_check_is_a_condition_only(place: &impl Place) {
+    let store = place.elsewhere().open().await;
+    let seen = set(&*store, "a", "1").await;
+    let guarded = |key| write(vec![put(key, Expect::Absent, "1"), Op::Check { key: "a".into(), expect: Expect::Revision(seen) }]);
+    let mut watch = store.watch("", seen).await.unwrap();
+    let revision = store.commit(guarded("b")).await.unwrap().revision;
+    assert_eq!(next(&mut watch).await, [("b".to_owned(), revision, true)]);
+    set(&*store, "a", "2").await;
+    assert!(matches!(store.commit(guarded("c")).await, Err(Error::Conflict { key, .. }) if &*key == "a"));
+    assert_eq!(keys(&*store, "", None).await.unwrap(), ["a", "b"]);
 }
 
 async fn a_key_twice_is_refused(place: &impl Place) {

@@ -56,18 +56,23 @@ pub enum Op {
         key: Arc<str>,
         expect: Expect,
     },
+    /// Changes nothing: a condition for the other operations.
+    Check {
+        key: Arc<str>,
+        expect: Expect,
+    },
 }
 
 impl Op {
     pub fn key(&self) -> &Arc<str> {
         match self {
-            Op::Put { key, .. } | Op::Delete { key, .. } => key,
+            Op::Put { key, .. } | Op::Delete { key, .. } | Op::Check { key, .. } => key,
         }
     }
 
     pub fn expect(&self) -> &Expect {
         match self {
-            Op::Put { expect, .. } | Op::Delete { expect, .. } => expect,
+            Op::Put { expect, .. } | Op::Delete { expect, .. } | Op::Check { expect, .. } => expect,
         }
     }
 }

@@ -101,6 +101,7 @@ impl Model {
                     mod_revision: revision,
                 }),
                 Op::Delete { .. } => None,
+                Op::Check { .. } => continue,
             };
             equal &= previous.map(|e| &e.value) == entry.as_ref().map(|e| &e.value);
             match &entry {
@@ -186,6 +187,7 @@ fn from(first: Revision, op: Op) -> Op {
     match op {
         Op::Put { key, expect, value } => Op::Put { key, expect: shifted(expect), value },
         Op::Delete { key, expect } => Op::Delete { key, expect: shifted(expect) },
+        Op::Check { key, expect } => Op::Check { key, expect: shifted(expect) },
     }
 }
 

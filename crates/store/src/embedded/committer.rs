@@ -411,7 +411,7 @@ fn transaction_bytes(transaction: &Transaction) -> usize {
         .iter()
         .map(|op| match op {
             Op::Put { key, value, .. } => key.len() + value.len(),
-            Op::Delete { key, .. } => key.len(),
+            Op::Delete { key, .. } | Op::Check { key, .. } => key.len(),
         })
         .sum()
 }

@@ -75,6 +75,7 @@ impl<'a> Staging<'a> {
             }),
             Op::Delete { .. } if previous.is_none() => return,
             Op::Delete { .. } => None,
+            Op::Check { .. } => return,
         };
         self.staged.next_row += 1;
         self.touched.insert(key.clone(), entry.clone().map(|entry| Stored { entry, row }));
@@ -96,5 +97,6 @@ fn changes(op: &Op, present: Option<&Stored>) -> bool {
     match op {
         Op::Put { value, .. } => present.is_none_or(|stored| stored.entry.value != *value),
         Op::Delete { .. } => present.is_some(),
+        Op::Check { .. } => false,
     }
 }

@@ -40,6 +40,7 @@ fn decide(ops: &[Op], states: &States) -> Decision {
     let changes = |op: &Op| match op {
         Op::Put { value, .. } => state(op).is_none_or(|entry| entry.value != *value),
         Op::Delete { .. } => state(op).is_some(),
+        Op::Check { .. } => false,
     };
     if ops.iter().any(changes) {
         return Decision::Write;
@@ -151,9 +152,10 @@ async fn write(
     let known = |op: &Op| states.get(op.key()).and_then(Option::as_ref).map_or(0, |entry| layout.etcd_revision(entry.mod_revision));
     let mut success: Vec<RequestOp> = ops
         .iter()
-        .map(|op| match op {
-            Op::Put { key, value, .. } => put(layout.object(key), value.clone()),
-            Op::Delete { key, .. } => delete(layout.object(key)),
+        .filter_map(|op| match op {
+            Op::Put { key, value, .. } => Some(put(layout.object(key), value.clone())),
+            Op::Delete { key, .. } => Some(delete(layout.object(key))),
+            Op::Check { .. } => None,
         })
         .collect();
     success.push(put(layout.newest(), expected.identifier.clone()));
@@ -163,7 +165,7 @@ async fn write(
         failure: reads(shared, ops),
     };
     // Such conditions hold again when what an earlier try made is deleted; another try would bring it back.
-    let only_creates = ops.iter().all(|op| known(op) == 0);
+    let only_creates = ops.iter().all(|op| known(op) == 0 || matches!(op, Op::Check { .. }));
     let mut pause = Pause::new();
     let (mut tries, mut unknown) = (0, false);
     loop {
