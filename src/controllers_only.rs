@@ -6,14 +6,15 @@
 use std::sync::Arc;
 
 use anyhow::Context;
+use kube::client::retry::RetryPolicy;
 use piecework_client::{clock::SystemClock, foreign::considerate};
 use piecework_controllers::Scope;
 
-use crate::{arguments::ControllersOptions, house::process_identity, kubeconfig::client_of, server::controller_options, signals};
+use crate::{arguments::ControllersOptions, house::process_identity, kubeconfig::cluster_of, retries, server::controller_options, signals};
 
 pub async fn main(options: ControllersOptions) -> anyhow::Result<()> {
     let mut shutdown = signals::shutdown()?;
-    let direct = client_of(&options.kubeconfig).await?;
+    let direct = retries::client(cluster_of(&options.kubeconfig).await?, RetryPolicy::server_retry())?;
     let client = considerate(direct.clone());
     let scope = if options.all_jobs { Scope::Workloads } else { Scope::ManagedBy(options.managed_by) };
     let clock = Arc::new(SystemClock);

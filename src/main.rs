@@ -21,6 +21,7 @@ mod node_directory;
 mod node_options;
 mod plan;
 mod program_text;
+mod retries;
 mod run;
 mod server;
 mod signals;

@@ -6,20 +6,18 @@
 use std::{process::ExitCode, time::Duration};
 
 use anyhow::Context;
-use kube::client::{ClientBuilder, retry::RetryPolicy};
-use tower::{buffer::BufferLayer, retry::RetryLayer};
+use kube::client::retry::RetryPolicy;
 
 use crate::{
     data_directory,
     kubeconfig::{cluster_of, usual_cluster},
+    retries,
 };
 
 /// How often a verb asks again when the server says that it cannot answer now, as kubectl does. Then the user hears why.
 const BUSY_RETRIES: u32 = 10;
 /// Pauses between these, the first and the longest, where the server names none.
 const BUSY_PAUSES: [Duration; 2] = [Duration::from_millis(50), Duration::from_secs(1)];
-/// Requests of one verb that wait to be sent; further ones wait for a place.
-const QUEUED_REQUESTS: usize = 1024;
 
 pub async fn main(verb: piecework_cli::Verb) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::from(piecework_cli::run_verb(client().await?, verb).await))
@@ -39,9 +37,7 @@ pub async fn client() -> anyhow::Result<kube::Client> {
 }
 
 /// kube's own retries are made for controllers: they go on in silence for minutes.
-fn connect(mut cluster: kube::Config) -> anyhow::Result<kube::Client> {
-    cluster.default_retry = false;
+fn connect(cluster: kube::Config) -> anyhow::Result<kube::Client> {
     let [first, longest] = BUSY_PAUSES;
-    let retries = RetryLayer::new(RetryPolicy::new(first, longest, BUSY_RETRIES, true)?);
-    Ok(ClientBuilder::try_from(cluster)?.with_layer(&BufferLayer::new(QUEUED_REQUESTS)).with_layer(&retries).build())
+    Ok(retries::client(cluster, RetryPolicy::new(first, longest, BUSY_RETRIES, true)?)?)
 }
