@@ -42,7 +42,7 @@ const RULES: [Rule; 21] = [
     rule("4.9.4 as many as the rule asks for", "job/success_policy.rs", ".common(&listed) >= wanted", ".common(&listed) > wanted"),
     rule("4.3 how a Job ends is noted before its Pods are stopped", "job/sync.rs", "!seen.active.is_empty()", "seen.active.is_empty()"),
     rule("4.11 a suspension gives no tries back", "job/creation.rs", ".or_else(|| before.get(index).copied())", ""),
-    rule("8 owners in a circle do not wait for each other", "gc.rs", "dependents.iter().any(stays)", "!dependents.is_empty()"),
+    rule("8 owners in a circle do not wait for each other", "gc.rs", "dependents.iter().all(stays)", "!dependents.is_empty()"),
     rule("4.11 suspension clears startTime", "job/suspend.rs", "status.start_time = None;", ""),
     rule("4.8.2 a work queue starts none after a success", "job/manage.rs", "None if succeeded > 0 =>", "None if succeeded > 1 =>"),
     rule("4.6.5 no deadline while suspended", "job/outcome.rs", ".filter(|_| !suspend::suspended(spec))?", "?"),

@@ -99,7 +99,7 @@ fn counts(budget: &PodDisruptionBudget, pods: &[Arc<Pod>]) -> Result<(i32, i32),
             let expected = scale(pods)?;
             Ok((expected, share(least, expected)?))
         }
-        (None, None) => Ok((count(pods.len()), 0)),
+        (None, None) => Ok((0, 0)),
     }
 }
 
@@ -201,7 +201,8 @@ mod tests {
         let free = || vec![pod("a", true, false, false)];
         // spec, Pods, (expected, desired, healthy, allowed), reason
         type Row = (Value, Vec<Arc<Pod>>, [i32; 4], &'static str);
-        let rows: [Row; 8] = [
+        let rows: [Row; 9] = [
+            (json!({}), three(), [0, 0, 2, 0], "InsufficientPods"),
             (json!({"minAvailable": 1}), three(), [3, 1, 2, 1], "SufficientPods"),
             (json!({"minAvailable": 2}), three(), [3, 2, 2, 0], "InsufficientPods"),
             (json!({"minAvailable": 0}), three(), [3, 0, 2, 2], "SufficientPods"),

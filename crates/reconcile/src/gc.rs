@@ -71,9 +71,10 @@ pub fn collect(object: &ObjectMeta, owners: &[OwnerState], dependents: &[&Object
 }
 
 fn propagation(object: &ObjectMeta, owners: &[OwnerState], dependents: &[&ObjectMeta]) -> Propagation {
+    let can_wait = !dependents.is_empty() && dependents.iter().all(stays);
     if has_finalizer(object, ORPHAN_FINALIZER) {
         Propagation::Orphan
-    } else if has_finalizer(object, FOREGROUND_FINALIZER) || (owners.contains(&OwnerState::Waiting) && dependents.iter().any(stays)) {
+    } else if has_finalizer(object, FOREGROUND_FINALIZER) || (owners.contains(&OwnerState::Waiting) && can_wait) {
         Propagation::Foreground
     } else {
         Propagation::Background
@@ -180,6 +181,8 @@ mod tests {
         let first = object("a", &[("b", true)], &[FOREGROUND_FINALIZER], true);
         let second = object("b", &[("a", true)], &[], false);
         assert_eq!(told(collect(&second, &[Waiting], &[&first])), ["b: delete Background"]);
+        let beside = object("c", &[("b", true)], &[], false);
+        assert_eq!(told(collect(&second, &[Waiting], &[&first, &beside])), ["b: delete Background"]);
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! Carries out a Job's plan, stage by stage, through the API.
 //!
 //! In: the Job the plan was made for, the plan. Out: writes, facts for the memory, Events after success. Never: another order, a stage
-//! after a failed one.
+//! after a failed one; only Pods are still created when somebody forbids to take a finalizer away.
 
 use super::{memory::Memory, observe, refused};
 use crate::{
@@ -40,6 +40,14 @@ pub enum ApplyError {
     /// `got_some`: other Pods were created before.
     #[error("a quota has no room for more Pods: {lacks}")]
     NoRoom { lacks: String, got_some: bool },
+}
+
+impl ApplyError {
+    /// The server's answer, if it will be the same the next time.
+    fn refusal(&self) -> Option<&kube::Error> {
+        let ApplyError::Request { source, .. } = self else { return None };
+        matches!(&**source, kube::Error::Api(status) if matches!(status.code, 400 | 403 | 422)).then_some(source)
+    }
 }
 
 fn request(what: &'static str) -> impl Fn(kube::Error) -> ApplyError {
@@ -92,7 +100,16 @@ impl Applier {
         }
         let mut stages = plan.stages.into_iter().enumerate().peekable();
         while let Some((index, stage)) = stages.next() {
+            let strips = matches!(stage, Stage::RemoveFinalizers(_));
             let outcome = run.stage(stage).await;
+            // An admission webhook may do so for good, for one old Pod. The work goes on then, and only the end waits, as upstream. What
+            // the new Pods replace is noted in the status already.
+            if let Some(refusal) = outcome.as_ref().err().filter(|_| strips).and_then(ApplyError::refusal) {
+                run.tell(EventType::Warning, "FailedRemoveFinalizer", format!("Error removing a finalizer: {}", said(refusal)));
+                if let Some((_, creations)) = stages.find(|(_, stage)| matches!(stage, Stage::CreatePods(_))) {
+                    run.stage(creations).await?;
+                }
+            }
             // What became of the Job is told after its new Pods, as upstream, also when they are refused.
             if outcome.is_ok() && matches!(stages.peek(), Some((_, Stage::CreatePods(_)))) {
                 continue;

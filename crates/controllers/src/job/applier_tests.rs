@@ -162,6 +162,28 @@ async fn what_became_of_the_job_is_told_after_its_new_pods() {
     }
 }
 
+#[tokio::test]
+async fn a_finalizer_that_may_not_go_keeps_back_the_status_but_no_pod() {
+    // (code of the refusal, Pods afterwards)
+    for (code, expected) in [(403, 2), (500, 1)] {
+        let (router, _directory) = api_server().await;
+        let refusal = json!({"kind": "Status", "apiVersion": "v1", "status": "Failure", "code": code, "message": "no"});
+        let client = refusing(router, refusal, |asked, _| asked.method == Method::PATCH && asked.uri.path().contains("/pods/"));
+        let (job, pods) = (create_job(&client).await, Api::<Pod>::default_namespaced(client.clone()));
+        let ended = pods.create(&PostParams::default(), &template::pod(&job).unwrap()).await.unwrap();
+        let (applier, recorder, _) = applier(&client, frozen_cache(&client).await);
+        let status = JobStatus { succeeded: Some(1), ..JobStatus::default() };
+        let count = Stage::WriteStatus(Box::new(StatusWrite { status, backoff: BackoffRecord::default(), terminal: false }));
+        let strip = Stage::RemoveFinalizers(vec![ObjectRef::of(&ended.metadata)]);
+        let stages = vec![strip, count.clone(), Stage::CreatePods(vec![template::pod(&job).unwrap()]), count];
+        applier.apply(&job, Plan { stages, ..Plan::default() }).await.unwrap_err();
+        assert_eq!(pods.list(&ListParams::default()).await.unwrap().items.len(), expected);
+        assert_eq!(Api::<Job>::default_namespaced(client.clone()).get("j").await.unwrap().status.unwrap_or_default().succeeded, None);
+        let told = told(&client, &recorder).await;
+        assert_eq!(told.contains(&"FailedRemoveFinalizer: Error removing a finalizer: no".to_owned()), expected == 2, "{told:?}");
+    }
+}
+
 /// spec/jobs.md 4.13: a manual selector may be empty, and then nothing gives the Pods a label.
 #[tokio::test]
 async fn pods_without_labels_are_not_created() {

@@ -3,7 +3,8 @@
 //! In: what was decided. Out: stages in order, Events, and when to look again, for an applier. Never: an action that depends on a later
 //! stage.
 //!
-//! The applier stops at the first stage that fails, and the next reconciliation carries on.
+//! The applier stops at the first stage that fails, and the next reconciliation carries on. `CreatePods` must not depend on
+//! `RemoveFinalizers` or on a status after it: it is also applied when that is refused for good.
 
 use super::known::BackoffRecord;
 use crate::ownership::ObjectRef;

@@ -43,6 +43,12 @@ impl<'a> Seen<'a> {
         let ending = outcome::decided(&sync.status).is_some();
         let progress = tally.progress.as_ref().map(|stored| stored.with_pods(sync.spec, &uncounted, &tally.uncounted_failed, ending));
         let fresh = uncounted.iter().filter(|member| !held.contains(member.uid) && (progress.is_none() || member.index.is_some()));
+        // Such a success is noted by its index. Were it new for as long as its finalizer stays, it would end every delay.
+        let is_noted = |member: &Member<'_>| {
+            let stored = tally.progress.as_ref().zip(member.index);
+            pods::succeeded(member.pod) && stored.is_some_and(|(stored, index)| stored.completed.contains(index))
+        };
+        let fresh = fresh.filter(|member| !is_noted(member));
         let (new_failed, new_succeeded): (Vec<&Pod>, Vec<&Pod>) = fresh.map(|member| member.pod).partition(|pod| !pods::succeeded(pod));
         let succeeded = match &progress {
             Some(progress) => progress.completed.len(),
@@ -63,5 +69,28 @@ impl<'a> Seen<'a> {
             _ => None,
         };
         Seen { active, terminating, held, uncounted, progress, succeeded, failed, backoff, active_indexes, waiting }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::{Stage, world::World};
+
+    #[test]
+    fn a_success_whose_finalizer_stays_ends_no_later_delay() {
+        let mut world =
+            World::job(|spec| (spec.completions, spec.parallelism, spec.completion_mode) = (Some(2), Some(2), Some("Indexed".into())));
+        world.settle();
+        for (index, code) in [(0, 0), (1, 1)] {
+            world.advance(1);
+            world.end(&world.of_index(index)[0], code);
+            // Somebody forbids to take finalizers away.
+            for _ in 0..3 {
+                world.observe_all();
+                let plan = world.plan();
+                assert!(!plan.stages.iter().any(|stage| matches!(stage, Stage::CreatePods(_))), "{plan:?}");
+                world.apply(&plan, plan.stages.iter().take_while(|stage| !matches!(stage, Stage::RemoveFinalizers(_))).count());
+            }
+        }
     }
 }
