@@ -81,12 +81,10 @@ pub(super) async fn send_watched(
                 continue;
             }
         }
-        if over || !options.follow {
-            let rest = text.finish();
-            if !rest.is_empty() {
-                // The reader may have gone.
-                let _ = output.send(Ok(rest)).await;
-            }
+        // Also while following, as upstream: the pieces of a progress bar are one line, which may take hours.
+        let rest = text.unfinished();
+        let is_gone = !rest.is_empty() && output.send(Ok(rest)).await.is_err();
+        if is_gone || text.full() || over || !options.follow {
             return Ok(());
         }
         tokio::select! {
@@ -139,7 +137,7 @@ pub async fn last_bytes(path: &Path, lines: u64, limit: usize) -> io::Result<Str
             part = next;
             continue;
         }
-        let chunk = if count == 0 { text.finish() } else { text.take(&buffer[..count]) };
+        let chunk = if count == 0 { text.unfinished() } else { text.take(&buffer[..count]) };
         last.extend_from_slice(&chunk);
         last.drain(..last.len().saturating_sub(limit));
         if count == 0 {
@@ -157,7 +155,7 @@ pub struct Text {
     left: Option<u64>,
     /// The beginning of a line of the file whose end was not read yet.
     begun: Vec<u8>,
-    /// Lines of which only pieces were read, per stream, with the timestamp of their first piece.
+    /// Of each stream that is inside a line, what was not given out yet. Only the first piece of a line has a timestamp.
     pieces: BTreeMap<Stream, Vec<u8>>,
 }
 
@@ -190,12 +188,10 @@ impl Text {
         self.cut(text)
     }
 
-    /// What was printed without a line feed before the end.
-    pub fn finish(&mut self) -> Bytes {
+    /// What was printed without a line feed so far.
+    pub fn unfinished(&mut self) -> Bytes {
         let mut text = Vec::new();
-        for piece in std::mem::take(&mut self.pieces).into_values() {
-            text.extend_from_slice(&piece);
-        }
+        self.pieces.values_mut().for_each(|piece| text.append(piece));
         self.cut(text)
     }
 
@@ -207,18 +203,19 @@ impl Text {
         if self.options.since.is_some_and(|since| parsed.timestamp().is_some_and(|time| time < since)) {
             return;
         }
-        let piece = self.pieces.entry(parsed.stream).or_default();
-        if piece.is_empty() && self.options.timestamps {
-            piece.extend_from_slice(parsed.time.as_bytes());
-            piece.push(b' ');
+        let timestamp = || if self.options.timestamps { [parsed.time.as_bytes(), b" "].concat() } else { Vec::new() };
+        let mut piece = self.pieces.remove(&parsed.stream).unwrap_or_else(timestamp);
+        if !parsed.partial {
+            for part in [piece.as_slice(), parsed.content, b"\n"] {
+                text.extend_from_slice(part);
+            }
+            return;
         }
         piece.extend_from_slice(parsed.content);
-        if !parsed.partial {
-            piece.push(b'\n');
+        if piece.len() > LOG_LINE_BYTES {
+            text.append(&mut piece);
         }
-        if !parsed.partial || piece.len() > LOG_LINE_BYTES {
-            text.append(piece);
-        }
+        self.pieces.insert(parsed.stream, piece);
     }
 
     fn cut(&mut self, mut text: Vec<u8>) -> Bytes {

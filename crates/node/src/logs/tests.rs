@@ -70,6 +70,13 @@ async fn options_of_a_reader() {
     }
 }
 
+#[test]
+fn a_line_that_is_given_out_in_parts_has_one_timestamp() {
+    let mut text = super::stream::Text::new(&LogOptions { timestamps: true, ..LogOptions::default() });
+    let parts = [text.take(b"T1 stdout P a\n"), text.unfinished(), text.take(b"T2 stdout F b\nT3 stdout F c\n")];
+    assert_eq!(parts.concat(), b"T1 ab\nT3 c\n");
+}
+
 #[tokio::test]
 async fn an_unfinished_line_is_given_at_the_end() {
     let directory = tempfile::tempdir().unwrap();
@@ -213,9 +220,11 @@ async fn following_waits_for_the_file_and_ends_with_the_container() {
     assert_eq!(next(&mut receiver).await.unwrap(), "four\n");
     write(&path, "2024-01-01T00:00:05Z stdout F five\n");
     assert_eq!(next(&mut receiver).await.unwrap(), "five\n");
-    write(&path, "2024-01-01T00:00:06Z stdout P si");
-    write(&path, "\n2024-01-01T00:00:06Z stdout F x\n");
-    assert_eq!(next(&mut receiver).await.unwrap(), "six\n");
+    write(&path, "2024-01-01T00:00:06Z stdout P s");
+    write(&path, "i\n");
+    assert_eq!(next(&mut receiver).await.unwrap(), "si");
+    write(&path, "2024-01-01T00:00:06Z stdout F x\n");
+    assert_eq!(next(&mut receiver).await.unwrap(), "x\n");
     // What is written before the end is read, whichever is noticed first.
     write(&path, "2024-01-01T00:00:07Z stdout F last\n");
     end.send(()).unwrap();

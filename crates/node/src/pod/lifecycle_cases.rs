@@ -212,6 +212,11 @@ fn post_start_hooks_come_before_everything_else_of_a_container() {
     let pod = pod("Never", &["a"], json!({"containers": [hooked, {"name": "b", "image": "busybox"}]}));
     let mut known = known(&["a", "b"], vec![]);
     assert_eq!(words(&pod, &known, 1), ["start a"], "the next container waits for the hook");
+    let mut refused = known.clone();
+    let (reason, message) = ("CreateContainerConfigError", String::new());
+    refused.apply(Observation::Starting { container: "a".into(), attempt: 0, id: "u_a_0".into() });
+    refused.apply(Observation::StartRefused { container: "a".into(), attempt: 0, reason, message, at: at(1) });
+    assert!(words(&pod, &refused, 1).contains(&"start b".to_owned()), "but not for a container that cannot be made");
     known.apply(running("a", 0, 1));
     assert_eq!(words(&pod, &known, 1), ["post-start a"]);
     let hook = |hook| Observation::PostStart { container: "a".into(), attempt: 0, hook };

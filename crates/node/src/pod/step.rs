@@ -7,7 +7,7 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Container as ContainerSpec, Pod, PodSpec, PodStatus};
 
 use super::attempt::{AttemptState, Hook};
-use super::observed::{Image, ImageFailure, Observed, Sandbox};
+use super::observed::{Container, Image, ImageFailure, Observed, Sandbox};
 use super::outcome::{self, Next, Stop};
 use super::probe::{self, ProbeKind};
 use super::spec::{self, Policy, Role};
@@ -252,7 +252,7 @@ fn due_containers<'a>(pod_spec: &'a PodSpec, observed: &Observed, now: Timestamp
             Next::Start { not_before: Some(time), .. } if time > now => actions.push(PodAction::WakeAt(time)),
             Next::Start { attempt, .. } => {
                 due.push((container.name.as_str(), attempt));
-                return spec::post_start(container).is_some();
+                return spec::post_start(container).is_some() && !observed.containers.get(&container.name).is_some_and(could_not_be_made);
             }
             Next::Live => return post_start_pending(container, observed),
             Next::Ended(_) => {}
@@ -283,6 +283,11 @@ fn due_containers<'a>(pod_spec: &'a PodSpec, observed: &Observed, now: Timestamp
 fn due_ephemeral<'a>(pod_spec: &'a PodSpec, observed: &Observed) -> impl Iterator<Item = &'a str> {
     let added = pod_spec.ephemeral_containers.iter().flatten().map(|container| container.name.as_str());
     added.filter(|name| observed.containers.get(*name).is_none_or(|known| known.attempts.is_empty()))
+}
+
+/// Nobody waits for the hook of such a container: one of those after it may bring what it lacks.
+fn could_not_be_made(known: &Container) -> bool {
+    known.refusal.is_some() || matches!(known.image, Image::Failed { .. } | Image::Pulling { failures: 1.., .. })
 }
 
 fn post_start_pending(container: &ContainerSpec, observed: &Observed) -> bool {

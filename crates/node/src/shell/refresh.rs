@@ -44,12 +44,24 @@ fn follows_objects(pod: &Pod) -> bool {
     !wanted.secrets.is_empty() || wanted.config_maps.iter().any(|name| name != authority::NAME)
 }
 
+/// Whether there are files with labels or annotations.
+fn follows_metadata(pod: &Pod) -> bool {
+    volumes_of(pod).any(|volume| {
+        let projections = volume.projected.iter().flat_map(|projected| projected.sources.iter().flatten());
+        let projected = projections.filter_map(|source| source.downward_api.as_ref()?.items.as_ref());
+        let items = volume.downward_api.iter().filter_map(|source| source.items.as_ref()).chain(projected).flatten();
+        let mut paths = items.filter_map(|item| item.field_ref.as_ref()).map(|field| &field.field_path);
+        paths.any(|path| path.starts_with("metadata.labels") || path.starts_with("metadata.annotations"))
+    })
+}
+
 /// Runs until the Pod is gone; the worker ends it when no container runs.
 pub async fn keep(context: Arc<Context>, mut updates: watch::Receiver<Option<Arc<Pod>>>, shared: Arc<PodVolumes>) {
     let mut backoff = Backoff::new(RetryLimits { base: WRITE_RETRY_BASE, cap: WRITE_RETRY_CAP });
     let Some(mut pod) = updates.borrow_and_update().clone() else { return };
-    // The container that runs found its files as they should be; an agent that starts anew finds the tokens' times in the files.
-    let mut due = written_due(&context, &pod);
+    // The container that runs found its files as they should be; an agent that starts anew finds the tokens' times in the files. But the
+    // Pod may have changed since they were written.
+    let mut due = if follows_metadata(&pod) { Some(context.clock.now()) } else { written_due(&context, &pod) };
     let period = follows_objects(&pod).then_some(FILES_PERIOD);
     let soon = |due| earliest(due, period.and_then(|period| context.clock.now().checked_add(period).ok()));
     due = soon(due);

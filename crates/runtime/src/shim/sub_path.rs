@@ -4,6 +4,7 @@
 //! Never: follows a link out of the volume, even one that a container swaps in meanwhile: each step is the kernel's, from a descriptor.
 
 use std::{
+    collections::VecDeque,
     fs::File,
     io,
     os::fd::{AsRawFd, OwnedFd},
@@ -12,11 +13,14 @@ use std::{
 
 use nix::{
     errno::Errno,
-    fcntl::{OFlag, ResolveFlag},
+    fcntl::{OFlag, ResolveFlag, readlinkat},
     sys::stat::{Mode, fchmod, mkdirat},
 };
 
 use super::inside_root;
+
+/// Absolute links that are followed on the way to a subPath.
+const MAX_ABSOLUTE_LINKS: usize = 8;
 
 /// Opens `path` below `volume`, as a place only. A part that is missing is made as a directory with the volume's own mode.
 pub fn open(volume: &Path, path: &str) -> io::Result<OwnedFd> {
@@ -25,22 +29,23 @@ pub fn open(volume: &Path, path: &str) -> io::Result<OwnedFd> {
         use std::os::unix::fs::PermissionsExt;
         Mode::from_bits_truncate(root.metadata()?.permissions().mode() & 0o7777)
     };
-    let mut names = Vec::new();
+    let mut names = VecDeque::new();
     for part in Path::new(path).components() {
         match part {
-            Component::Normal(name) => names.push(name),
+            Component::Normal(name) => names.push_back(name.to_owned()),
             Component::CurDir => {}
             _ => return Err(io::Error::new(io::ErrorKind::InvalidInput, "a subPath is relative and has no '..'")),
         }
     }
     let mut so_far = PathBuf::from(".");
     let mut place = beneath(&root, &so_far, OFlag::O_PATH)?;
-    for name in names {
-        so_far.push(name);
+    let mut links = 0..MAX_ABSOLUTE_LINKS;
+    while let Some(name) = names.pop_front() {
+        so_far.push(&name);
         place = match beneath(&root, &so_far, OFlag::O_PATH) {
             Ok(found) => found,
             Err(Errno::ENOENT) => {
-                match mkdirat(Some(place.as_raw_fd()), name, mode) {
+                match mkdirat(Some(place.as_raw_fd()), name.as_os_str(), mode) {
                     Ok(()) => {
                         // The umask must not narrow it, and the descriptor is certainly what was made.
                         let flags = OFlag::O_RDONLY | OFlag::O_DIRECTORY | OFlag::O_NOFOLLOW;
@@ -51,11 +56,25 @@ pub fn open(volume: &Path, path: &str) -> io::Result<OwnedFd> {
                 }
                 beneath(&root, &so_far, OFlag::O_PATH)?
             }
-            Err(Errno::EXDEV) => return Err(io::Error::new(io::ErrorKind::PermissionDenied, "subPath leads out of its volume")),
+            // An absolute link may still name a place in the volume. The way there begins anew.
+            Err(Errno::EXDEV) => {
+                let target = links.next().and_then(|_| readlinkat(Some(place.as_raw_fd()), name.as_os_str()).ok());
+                let Some(inside) = target.and_then(|target| relative_to(volume, Path::new(&target))) else {
+                    return Err(io::Error::new(io::ErrorKind::PermissionDenied, "subPath leads out of its volume"));
+                };
+                inside.iter().rev().for_each(|name| names.push_front(name.to_owned()));
+                so_far = PathBuf::from(".");
+                beneath(&root, &so_far, OFlag::O_PATH)?
+            }
             Err(error) => return Err(error.into()),
         };
     }
     Ok(place)
+}
+
+/// By its text alone: nothing outside of the volume is looked at.
+fn relative_to(volume: &Path, target: &Path) -> Option<PathBuf> {
+    target.strip_prefix(volume).ok().or_else(|| target.strip_prefix(volume.canonicalize().ok()?).ok()).map(Path::to_owned)
 }
 
 fn beneath(root: &File, path: &Path, flags: OFlag) -> Result<OwnedFd, Errno> {
@@ -88,6 +107,7 @@ mod tests {
         symlink("../..", root.join("real/up")).unwrap();
         symlink(outside.path(), root.join("absolute")).unwrap();
         symlink("/proc/self/root", root.join("magic")).unwrap();
+        symlink(root.join("real"), root.join("current")).unwrap();
         symlink("nowhere", root.join("dangling")).unwrap();
         // subPath, what is mounted
         let cases = [
@@ -96,6 +116,9 @@ mod tests {
             ("inner/file", Some("real/file")),
             ("inner/made/deep", Some("real/made/deep")),
             ("new", Some("new")),
+            ("current/file", Some("real/file")),
+            ("current/made/too", Some("real/made/too")),
+            ("current/up", None),
             ("real/up", None),
             ("absolute", None),
             ("absolute/made", None),

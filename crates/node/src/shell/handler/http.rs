@@ -11,14 +11,19 @@ use hyper::header::{ACCEPT, CONNECTION, HOST, HeaderName, HeaderValue, LOCATION,
 use hyper::{Request, Response, body::Incoming};
 use hyper_util::rt::TokioIo;
 use k8s_openapi::api::core::v1::HTTPGetAction;
+use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 use piecework_api::version::GIT_VERSION;
 use piecework_client::any_certificate;
 use rustls::pki_types::ServerName;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_rustls::TlsConnector;
+use url::{Position, Url};
 
 use super::{Endpoint, Failure, authority, port, tcp};
 use crate::limits::{PROBE_BODY_BYTES, PROBE_REDIRECTS};
+
+/// What is escaped in a path as people write it. Not `%`: they may have done so themselves.
+const NOT_IN_URLS: &AsciiSet = &CONTROLS.add(b' ').add(b'"').add(b'<').add(b'>').add(b'`');
 
 /// Why a container is asked: it sees that in the client's name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -65,7 +70,7 @@ pub fn url(endpoint: Endpoint<'_>, action: &HTTPGetAction) -> Result<String, Fai
 fn place(endpoint: Endpoint<'_>, action: &HTTPGetAction) -> Result<Place, Failure> {
     let host = action.host.as_deref().filter(|host| !host.is_empty()).unwrap_or(endpoint.address);
     let path = action.path.as_deref().filter(|path| !path.is_empty()).unwrap_or("/");
-    let path = if path.starts_with('/') { path.to_owned() } else { format!("/{path}") };
+    let path = format!("{}{}", if path.starts_with('/') { "" } else { "/" }, utf8_percent_encode(path, NOT_IN_URLS));
     let port = port(endpoint.container, &action.port)?;
     Ok(Place { tls: action.scheme.as_deref() == Some("HTTPS"), host: host.to_owned(), port, path })
 }
@@ -87,18 +92,15 @@ pub async fn get(endpoint: Endpoint<'_>, action: &HTTPGetAction, purpose: Purpos
 
 /// The new place, if it is on the same host.
 fn redirect(from: &Place, location: &str) -> Option<Place> {
-    if location.starts_with('/') && !location.starts_with("//") {
-        return Some(Place { path: location.to_owned(), ..from.clone() });
-    }
-    let target: hyper::Uri = location.parse().ok()?;
-    let tls = match target.scheme_str()? {
+    let from_url = Url::parse(&from.url()).ok()?;
+    let target = from_url.join(location).ok().filter(|target| target.host() == from_url.host())?;
+    let tls = match target.scheme() {
         "http" => false,
         "https" => true,
         _ => return None,
     };
-    let host = target.host()?.trim_matches(['[', ']']).to_owned();
-    let path = target.path_and_query().map_or("/", |path| path.as_str()).to_owned();
-    (host == from.host).then(|| Place { tls, host, port: target.port_u16().unwrap_or(if tls { 443 } else { 80 }), path })
+    let path = target[Position::BeforePath..Position::AfterQuery].to_owned();
+    Some(Place { tls, host: from.host.clone(), port: target.port_or_known_default()?, path })
 }
 
 async fn request(place: &Place, action: &HTTPGetAction, purpose: Purpose) -> Result<Response<Incoming>, Failure> {
@@ -173,9 +175,12 @@ mod tests {
 
     #[test]
     fn redirects_stay_on_the_host() {
-        let from = Place { tls: false, host: "10.0.0.1".into(), port: 8080, path: "/".into() };
+        let from = Place { tls: false, host: "10.0.0.1".into(), port: 8080, path: "/a/b".into() };
         let cases = [
             ("/ok?x=1", Some((false, 8080, "/ok?x=1"))),
+            ("c d/", Some((false, 8080, "/a/c%20d/"))),
+            ("../ready", Some((false, 8080, "/ready"))),
+            ("//10.0.0.1:81/ok", Some((false, 81, "/ok"))),
             ("https://10.0.0.1/ok", Some((true, 443, "/ok"))),
             ("http://10.0.0.1:81", Some((false, 81, "/"))),
             ("http://example.com/", None),
