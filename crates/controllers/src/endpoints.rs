@@ -1,7 +1,7 @@
-//! Keeps Endpoints and EndpointSlices of Services that have a selector.
+//! Keeps Endpoints and EndpointSlices of Services that have a selector, and slices for the Endpoints that people write for the others.
 //!
-//! In: changes of Services, Pods, and of the objects kept. Out: writes of Endpoints and slices. Never: touches those of a Service without a
-//! selector, or slices that somebody else keeps; decides (that is `reconcile::endpoints`).
+//! In: changes of Services, Pods, and of the objects kept. Out: writes of Endpoints and slices. Never: touches Endpoints of a Service
+//! without a selector, or slices that somebody else keeps; decides (that is `reconcile::endpoints`).
 
 use crate::{
     Tasks,
@@ -100,7 +100,11 @@ fn decisive(pod: &Pod) -> impl PartialEq + '_ {
 }
 
 fn selector(service: &Service) -> Option<&BTreeMap<String, String>> {
-    service.spec.as_ref()?.selector.as_ref().filter(|selector| !selector.is_empty())
+    service.spec.as_ref()?.selector.as_ref().filter(|selector| !selector.is_empty() && !is_alias(service))
+}
+
+fn is_alias(service: &Service) -> bool {
+    service.spec.as_ref().is_some_and(|spec| spec.type_.as_deref() == Some("ExternalName"))
 }
 
 fn selects(service: &Service, pod: &Pod) -> bool {
@@ -130,16 +134,19 @@ impl Shell {
         let present = self.endpoints.get(&key);
         let Some(service) = self.services.get(&key).filter(|service| service.metadata.deletion_timestamp.is_none()) else {
             // Slices go with their owner. Endpoints have none.
-            if let Some(present) = present.filter(|present| is_ours(&present.metadata)) {
-                writes::delete(&endpoints, &ObjectRef::of(&present.metadata), PropagationPolicy::Background, None).await?;
-            }
+            delete_if_ours(&endpoints, present.as_deref()).await?;
             return Ok(Again::No);
         };
-        if selector(&service).is_none() {
-            return Ok(Again::No);
-        }
-        let pods: Vec<Arc<Pod>> = self.pods.by_index(REACHABLE, namespace).into_iter().filter(|pod| selects(&service, pod)).collect();
-        let plan = endpoints::reconcile(&service, &pods, &self.slices.by_index(BY_SERVICE, &key), present.as_deref());
+        let known = self.slices.by_index(BY_SERVICE, &key);
+        let plan = if selector(&service).is_some() {
+            let pods: Vec<Arc<Pod>> = self.pods.by_index(REACHABLE, namespace).into_iter().filter(|pod| selects(&service, pod)).collect();
+            endpoints::reconcile(&service, &pods, &known, present.as_deref())
+        } else if is_alias(&service) {
+            delete_if_ours(&endpoints, present.as_deref()).await?;
+            endpoints::mirror(&service, &known, None)
+        } else {
+            endpoints::mirror(&service, &known, present.as_deref())
+        };
         let slices: Api<EndpointSlice> = Api::namespaced(self.client.clone(), namespace);
         let parameters = writes::parameters();
         // New ones before old ones go, so that no endpoint is missing in between.
@@ -164,6 +171,13 @@ impl Shell {
         }
         Ok(Again::No)
     }
+}
+
+async fn delete_if_ours(api: &Api<Endpoints>, present: Option<&Endpoints>) -> Result<(), kube::Error> {
+    if let Some(present) = present.filter(|present| is_ours(&present.metadata)) {
+        writes::delete(api, &ObjectRef::of(&present.metadata), PropagationPolicy::Background, None).await?;
+    }
+    Ok(())
 }
 
 fn is_ours(metadata: &ObjectMeta) -> bool {

@@ -147,6 +147,8 @@ pub const HEALTH_PATIENCE: Duration = Duration::from_secs(5);
 pub const DNS_QUESTIONS: usize = 1024;
 /// How many of them one Pod can have.
 pub const DNS_QUESTIONS_OF_A_POD: usize = 256;
+/// Services of the type ExternalName that are followed from one to the next for a question.
+pub const DNS_ALIASES: usize = 8;
 /// TCP connections that the DNS server serves at one time; more are closed.
 pub const DNS_CONNECTIONS: usize = 512;
 /// How many of them one Pod can have.

@@ -3,6 +3,10 @@
 //! In: a Service, the Pods of its namespace that its selector matches, its present slices. Out: the objects as they should be and what to
 //! do about the difference. Never: a clock; a name that is not a function of the Service, so that a repeated decision changes nothing.
 
+mod mirror;
+
+pub use mirror::mirror;
+
 use crate::ownership;
 use k8s_openapi::{
     api::{
@@ -33,6 +37,8 @@ pub const HEADLESS: &str = "service.kubernetes.io/headless";
 pub const OVER_CAPACITY: &str = "endpoints.kubernetes.io/over-capacity";
 /// Most endpoints of one slice (upstream's default).
 pub const SLICE_ENDPOINTS: usize = 100;
+/// Slices of a Service that are known again by their names although fewer would do. Endpoints in later ones move to the first.
+const MAX_SLICE_NUMBERS_SEARCHED: usize = 100;
 /// Most addresses of Endpoints (upstream's limit); more are left out, slices have them all.
 pub const ENDPOINTS_ADDRESSES: usize = 1000;
 
@@ -50,12 +56,17 @@ pub struct Plan {
 /// Ports as one Pod serves them.
 type Ports = Vec<(String, String, Option<i32>, Option<String>)>;
 
-/// Decides. Services without a selector are nobody's business here.
+/// Decides for a Service with a selector.
 pub fn reconcile(service: &Service, pods: &[Arc<Pod>], slices: &[Arc<EndpointSlice>], endpoints: Option<&Endpoints>) -> Plan {
     let behind = behind(service, pods);
+    Plan { endpoints: next_endpoints(service, &behind, endpoints), ..changes(desired_slices(service, &behind, slices), slices) }
+}
+
+/// What makes the slices that are decided here, mirrors too, the desired ones.
+fn changes(desired: Vec<EndpointSlice>, slices: &[Arc<EndpointSlice>]) -> Plan {
     let mut plan = Plan::default();
     let mut wanted: BTreeMap<String, EndpointSlice> =
-        desired_slices(service, &behind).into_iter().map(|slice| (slice.metadata.name.clone().unwrap_or_default(), slice)).collect();
+        desired.into_iter().map(|slice| (slice.metadata.name.clone().unwrap_or_default(), slice)).collect();
     for slice in slices.iter().filter(|slice| managed(&slice.metadata)) {
         let name = slice.metadata.name.clone().unwrap_or_default();
         match wanted.remove(&name) {
@@ -72,12 +83,15 @@ pub fn reconcile(service: &Service, pods: &[Arc<Pod>], slices: &[Arc<EndpointSli
         }
     }
     plan.create = wanted.into_values().collect();
-    plan.endpoints = next_endpoints(service, &behind, endpoints);
     plan
 }
 
 fn managed(metadata: &ObjectMeta) -> bool {
-    metadata.labels.iter().flatten().any(|(key, value)| key == SLICE_MANAGED_BY && value == SLICE_MANAGER)
+    metadata
+        .labels
+        .iter()
+        .flatten()
+        .any(|(key, value)| key == SLICE_MANAGED_BY && (value == SLICE_MANAGER || value == mirror::MIRROR_MANAGER))
 }
 
 fn same(slice: &EndpointSlice, desired: &EndpointSlice) -> bool {
@@ -182,7 +196,7 @@ fn owner(service: &Service) -> OwnerReference {
 }
 
 /// At least one slice, which may be empty: it says that the Service was looked at.
-fn desired_slices(service: &Service, behind: &[Behind<'_>]) -> Vec<EndpointSlice> {
+fn desired_slices(service: &Service, behind: &[Behind<'_>], present: &[Arc<EndpointSlice>]) -> Vec<EndpointSlice> {
     let mut groups: BTreeMap<Ports, Vec<Endpoint>> = BTreeMap::new();
     let publish = publishes_not_ready(service);
     for one in behind {
@@ -201,29 +215,66 @@ fn desired_slices(service: &Service, behind: &[Behind<'_>]) -> Vec<EndpointSlice
         groups.entry(one.ports.clone()).or_default().push(endpoint);
     }
     if groups.is_empty() {
-        groups.insert(Ports::new(), Vec::new());
+        return vec![slice(service, &Ports::new(), 0, Vec::new())];
     }
+    let places = places(present);
     let mut slices = Vec::new();
     for (ports, endpoints) in groups {
-        let mut rest = endpoints.as_slice();
-        let mut number = 0;
-        loop {
-            let (now, later) = rest.split_at(rest.len().min(SLICE_ENDPOINTS));
-            slices.push(slice(service, &ports, number, now.to_vec()));
-            number += 1;
-            rest = later;
-            if rest.is_empty() {
-                break;
-            }
-        }
+        // Slices that are there have numbers of earlier, larger crowds, too.
+        let numbers = 0..endpoints.len().div_ceil(SLICE_ENDPOINTS).max(MAX_SLICE_NUMBERS_SEARCHED);
+        let numbers: BTreeMap<String, usize> = numbers.map(|number| (slice_name(service, &ports, number), number)).collect();
+        let number_of = |endpoint: &Endpoint| numbers.get(*places.get(target_uid(endpoint)?)?).copied();
+        slices.extend(spread(endpoints, number_of).into_iter().map(|(number, endpoints)| slice(service, &ports, number, endpoints)));
     }
     slices
+}
+
+fn target_uid(endpoint: &Endpoint) -> Option<&str> {
+    endpoint.target_ref.as_ref()?.uid.as_deref()
+}
+
+/// The name of the slice that each Pod is in, by its UID.
+fn places(present: &[Arc<EndpointSlice>]) -> BTreeMap<&str, &str> {
+    let mut places = BTreeMap::new();
+    for slice in present {
+        let name = slice.metadata.name.as_deref().unwrap_or_default();
+        places.extend(slice.endpoints.iter().flatten().filter_map(target_uid).map(|uid| (uid, name)));
+    }
+    places
+}
+
+/// By the number of their slice. An endpoint stays where it is: slices are written one by one, and one that moved could be in none for a
+/// moment. New ones take the first room.
+fn spread(endpoints: Vec<Endpoint>, number_of: impl Fn(&Endpoint) -> Option<usize>) -> BTreeMap<usize, Vec<Endpoint>> {
+    let mut slices: BTreeMap<usize, Vec<Endpoint>> = BTreeMap::new();
+    let mut new = Vec::new();
+    for endpoint in endpoints {
+        match number_of(&endpoint).map(|number| slices.entry(number).or_default()).filter(|slice| slice.len() < SLICE_ENDPOINTS) {
+            Some(slice) => slice.push(endpoint),
+            None => new.push(endpoint),
+        }
+    }
+    let mut number = 0;
+    for endpoint in new {
+        while slices.get(&number).is_some_and(|slice| slice.len() == SLICE_ENDPOINTS) {
+            number += 1;
+        }
+        slices.entry(number).or_default().push(endpoint);
+    }
+    // The order that the next decision will find.
+    let key = |endpoint: &Endpoint| endpoint.target_ref.as_ref().map(|target| (target.name.clone(), target.uid.clone()));
+    slices.values_mut().for_each(|slice| slice.sort_by_cached_key(key));
+    slices
+}
+
+fn slice_name(service: &Service, ports: &Ports, number: usize) -> String {
+    format!("{}-{}", service.metadata.name.as_deref().unwrap_or_default(), suffix(ownership::uid(&service.metadata), ports, number))
 }
 
 fn slice(service: &Service, ports: &Ports, number: usize, endpoints: Vec<Endpoint>) -> EndpointSlice {
     let service_name = service.metadata.name.clone().unwrap_or_default();
     let mut labels: BTreeMap<String, String> = service.metadata.labels.clone().unwrap_or_default();
-    labels.insert(SERVICE_NAME.into(), service_name.clone());
+    labels.insert(SERVICE_NAME.into(), service_name);
     labels.insert(SLICE_MANAGED_BY.into(), SLICE_MANAGER.into());
     if headless(service) {
         labels.insert(HEADLESS.into(), String::new());
@@ -231,7 +282,7 @@ fn slice(service: &Service, ports: &Ports, number: usize, endpoints: Vec<Endpoin
     EndpointSlice {
         address_type: "IPv4".into(),
         metadata: ObjectMeta {
-            name: Some(format!("{service_name}-{}", suffix(ownership::uid(&service.metadata), ports, number))),
+            name: Some(slice_name(service, ports, number)),
             namespace: service.metadata.namespace.clone(),
             labels: Some(labels),
             owner_references: Some(vec![owner(service)]),

@@ -109,6 +109,19 @@ fn many_endpoints_are_spread_over_slices() {
     let endpoints = plan.endpoints.unwrap();
     assert_eq!(endpoints.subsets.unwrap()[0].addresses.as_ref().unwrap().len(), ENDPOINTS_ADDRESSES);
     assert_eq!(endpoints.metadata.annotations.unwrap()[OVER_CAPACITY], "truncated");
+
+    // Who stays, stays in its slice: one Pod less or more is one write.
+    let mut present: Vec<Arc<EndpointSlice>> = plan.create.into_iter().map(Arc::new).collect();
+    let newcomer = [pod("a", "10.1.0.1", true, 80, json!({}))];
+    for (pods, written, deleted) in [(pods[1..].to_vec(), 1, 0), ([&pods[1..], &newcomer].concat(), 1, 0), (pods[1040..].to_vec(), 1, 10)] {
+        let plan = reconcile(&http(json!({})), &pods, &present, None);
+        assert_eq!((plan.create.len(), plan.replace.len(), plan.delete.len()), (0, written, deleted));
+        let is_left = |name: &Option<String>| plan.replace[0].metadata.name != *name && !plan.delete.contains(name.as_ref().unwrap());
+        present.retain(|slice| is_left(&slice.metadata.name));
+        present.push(Arc::new(plan.replace[0].clone()));
+        let again = reconcile(&http(json!({})), &pods, &present, None);
+        assert!(again.create.is_empty() && again.replace.is_empty() && again.delete.is_empty());
+    }
 }
 
 /// The names under which the Pods of an Indexed Job find each other.
@@ -124,4 +137,21 @@ fn pods_of_a_headless_service_have_names() {
     assert!(plan.create[0].metadata.labels.as_ref().unwrap().contains_key(HEADLESS));
     let subset = &plan.endpoints.unwrap().subsets.unwrap()[0];
     assert_eq!((subset.addresses.as_ref().unwrap().len(), subset.ports.is_none()), (2, true));
+}
+
+#[test]
+fn endpoints_that_somebody_wrote_are_mirrored() {
+    let database = service(json!({"clusterIP": "10.96.3.4", "ports": [{"port": 80}]}));
+    let written = |labels: Value| -> Endpoints {
+        let subset = json!({"addresses": [{"ip": "192.0.2.1"}, {"ip": "fd00::1"}], "notReadyAddresses": [{"ip": "192.0.2.2"}], "ports": [{"port": 5432}]});
+        serde_json::from_value(json!({"metadata": {"name": "web", "labels": labels}, "subsets": [subset]})).unwrap()
+    };
+    let plan = mirror(&database, &[], Some(&written(json!({}))));
+    assert_eq!(brief(&plan.create), ["192.0.2.1:5432 R", "192.0.2.2:5432 "]);
+    let present: Vec<_> = plan.create.into_iter().map(Arc::new).collect();
+    assert_eq!(mirror(&database, &present, Some(&written(json!({})))), Plan::default());
+    for endpoints in [None, Some(&written(json!({mirror::SKIP_MIRROR: "true"})))] {
+        assert_eq!(mirror(&database, &present, endpoints).delete.len(), 1);
+    }
+    assert_eq!(reconcile(&http(json!({})), &[], &present, None).delete.len(), 1, "a selector takes over");
 }

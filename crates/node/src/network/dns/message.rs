@@ -50,7 +50,8 @@ pub fn failure(request: &Message, code: ResponseCode) -> Vec<u8> {
 }
 
 /// The response to a question about the zone; `None` when it is not ours to answer. `udp`: as large as the asker can take.
-pub fn write(request: &Message, zone: &Zone, answer: Answer, udp: bool) -> Option<Vec<u8>> {
+/// `aliases` lead from the name that was asked for to that of the answer.
+pub fn write(request: &Message, zone: &Zone, aliases: &[Record], answer: Answer, udp: bool) -> Option<Vec<u8>> {
     let (code, mut records) = match answer {
         Answer::Records(records) => (ResponseCode::NoError, records),
         Answer::NoName => (ResponseCode::NXDomain, Vec::new()),
@@ -69,7 +70,7 @@ pub fn write(request: &Message, zone: &Zone, answer: Answer, udp: bool) -> Optio
         let first = usize::from(request.metadata.id) % records.len();
         records.rotate_left(first);
     }
-    response.add_answers::<Vec<Record>, _>(records);
+    response.add_answers(aliases.iter().cloned().chain(records));
     if request.edns.is_some() {
         let mut edns = Edns::new();
         edns.set_max_payload(EDNS_BYTES);
@@ -143,7 +144,7 @@ mod tests {
         ];
         for (records, edns, udp, arrive, cut) in rows {
             let request = question(edns);
-            let bytes = write(&request, &zone(), addresses(records), udp).unwrap();
+            let bytes = write(&request, &zone(), &[], addresses(records), udp).unwrap();
             let response = Message::from_vec(&bytes).unwrap();
             assert_eq!((response.metadata.id, response.metadata.truncation), (request.metadata.id, cut), "{records} {edns:?} {udp}");
             assert_eq!((response.answers.len(), response.edns.is_some()), (arrive, edns.is_some()), "{records} {edns:?} {udp}");
@@ -156,18 +157,18 @@ mod tests {
         for (id, first) in [(0, "10.4.0.0"), (1, "10.4.0.1"), (2, "10.4.0.2"), (3, "10.4.0.0"), (u16::MAX, "10.4.0.0")] {
             let mut request = question(None);
             request.metadata.id = id;
-            let response = Message::from_vec(&write(&request, &zone(), addresses(3), true).unwrap()).unwrap();
+            let response = Message::from_vec(&write(&request, &zone(), &[], addresses(3), true).unwrap()).unwrap();
             assert_eq!((response.answers[0].data.to_string().as_str(), response.answers.len()), (first, 3), "{id}");
         }
     }
 
     #[test]
     fn what_is_not_there_comes_with_the_zones_record() {
-        let bytes = write(&question(None), &zone(), Answer::NoName, true).unwrap();
+        let bytes = write(&question(None), &zone(), &[], Answer::NoName, true).unwrap();
         let response = Message::from_vec(&bytes).unwrap();
         assert_eq!((response.metadata.response_code, response.authorities.len()), (ResponseCode::NXDomain, 1));
         assert!(response.metadata.authoritative);
-        assert_eq!(write(&question(None), &zone(), Answer::NotOurs, true), None);
+        assert_eq!(write(&question(None), &zone(), &[], Answer::NotOurs, true), None);
     }
 
     #[test]

@@ -4,6 +4,7 @@
 //! resolvers.
 //! Never: an answer to another machine; a cache (answers come from what the API said last).
 
+mod aliases;
 pub mod answer;
 mod message;
 mod serve;

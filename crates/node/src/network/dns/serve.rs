@@ -7,7 +7,7 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, SocketAddrV4};
 use std::sync::Arc;
 
-use hickory_proto::op::ResponseCode;
+use hickory_proto::op::{Message, ResponseCode};
 use piecework_runtime::forwarding::{Protocol, Virtual};
 use piecework_runtime::pod_side;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -16,7 +16,8 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use super::answer::{Zone, answer};
+use super::aliases::Chain;
+use super::answer::{Answer, Zone};
 use super::message::{self, Request};
 use super::upstream;
 use crate::accept;
@@ -67,8 +68,8 @@ pub struct Server {
 
 enum Outcome {
     Respond(Vec<u8>),
-    /// Another resolver has to be asked.
-    Ask(Box<hickory_proto::op::Message>),
+    /// Another resolver has to be asked, about the end of the chain.
+    Ask(Box<Message>, Box<Chain>),
     Silence,
 }
 
@@ -101,11 +102,11 @@ impl Server {
             }
             match self.outcome(&buffer[..length], true) {
                 Outcome::Respond(bytes) => respond(&socket, &bytes, peer).await,
-                Outcome::Ask(request) => match places.take(peer.ip()) {
+                Outcome::Ask(request, chain) => match places.take(peer.ip()) {
                     Some(place) => {
-                        let (socket, bytes) = (Arc::clone(&socket), buffer[..length].to_vec());
+                        let (socket, bytes, zone) = (Arc::clone(&socket), buffer[..length].to_vec(), self.zone.clone());
                         asking.spawn(async move {
-                            respond(&socket, &ask(&request, &bytes, true).await, peer).await;
+                            respond(&socket, &ask(&zone, &request, &bytes, *chain, true).await, peer).await;
                             drop(place);
                         });
                     }
@@ -142,7 +143,7 @@ impl Server {
             timeout(DNS_CONNECTION_IDLE, stream.read_exact(&mut request)).await??;
             let response = match self.outcome(&request, false) {
                 Outcome::Respond(bytes) => bytes,
-                Outcome::Ask(message) => ask(&message, &request, false).await,
+                Outcome::Ask(message, chain) => ask(&self.zone, &message, &request, *chain, false).await,
                 Outcome::Silence => return Ok(()),
             };
             let length = u16::try_from(response.len()).map_err(io::Error::other)?;
@@ -158,8 +159,12 @@ impl Server {
         match message::read(bytes) {
             Request::Question(request, query) => {
                 let services = Arc::clone(&self.services.borrow());
-                let answer = answer(&self.zone, &services, query.name(), query.query_type());
-                message::write(&request, &self.zone, answer, udp).map_or(Outcome::Ask(request), Outcome::Respond)
+                let mut chain = Chain::follow(&self.zone, &services, query.name(), query.query_type());
+                let answer = std::mem::replace(&mut chain.answer, Answer::NotOurs);
+                match message::write(&request, &self.zone, &chain.aliases, answer, udp) {
+                    Some(response) => Outcome::Respond(response),
+                    None => Outcome::Ask(request, Box::new(chain)),
+                }
             }
             Request::Refused(bytes) => Outcome::Respond(bytes),
             Request::Nonsense => Outcome::Silence,
@@ -168,9 +173,21 @@ impl Server {
 }
 
 /// The host's resolvers are read each time: they change when the machine moves to another network.
-async fn ask(request: &hickory_proto::op::Message, bytes: &[u8], udp: bool) -> Vec<u8> {
-    let text = tokio::fs::read_to_string(RESOLVERS).await.unwrap_or_default();
-    upstream::ask(&upstream::servers(&text), bytes, udp).await.unwrap_or_else(|| message::failure(request, ResponseCode::ServFail))
+async fn ask(zone: &Zone, request: &Message, bytes: &[u8], chain: Chain, udp: bool) -> Vec<u8> {
+    let servers = upstream::servers(&tokio::fs::read_to_string(RESOLVERS).await.unwrap_or_default());
+    let response = async {
+        if chain.aliases.is_empty() {
+            return upstream::ask(&servers, bytes, udp).await;
+        }
+        let question = chain.question(request)?;
+        let mut of_end = upstream::ask(&servers, &question, udp).await?;
+        if Message::from_vec(&of_end).is_ok_and(|cut| cut.metadata.truncation) {
+            of_end = upstream::ask(&servers, &question, false).await?;
+        }
+        let chain = chain.completed(&of_end)?;
+        message::write(request, zone, &chain.aliases, chain.answer, udp)
+    };
+    response.await.unwrap_or_else(|| message::failure(request, ResponseCode::ServFail))
 }
 
 async fn respond(socket: &UdpSocket, bytes: &[u8], peer: SocketAddr) {
