@@ -28,6 +28,9 @@ const CHECKS: &[(&str, Check)] = &[
     ("directories of any depth", deep_directories),
     ("files that come and change", files_of_a_config_map),
     ("claims", claims),
+    ("a claim for each Pod", own_claims),
+    ("resources and groups of the whole Pod", whole_pod),
+    ("Services that stand for something else", services_for_others),
     ("a log of many files", long_log),
     ("what a node refuses and evicts", refused_and_evicted),
     ("fields that are wrong", wrong_fields),
@@ -301,6 +304,52 @@ fn claims(k: &Kubectl) {
     k.wait("delete", "pvc/data");
     k.wait("delete", &format!("pv/{volume}"));
     assert!(!std::path::Path::new(&path).exists());
+}
+
+fn own_claims(k: &Kubectl) {
+    let claim = "{spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Gi}}}}";
+    let volumes = format!("      volumes: [{{name: shared, ephemeral: {{volumeClaimTemplate: {claim}}}}}]\n");
+    let manifest = job("scratch", "Never", &[], &[container("app", "mkdir /shared/first", MOUNT)], &volumes);
+    // The second Pod would fail in the first one's volume.
+    k.apply(&manifest.replace("  backoffLimit:", "  completions: 2\n  backoffLimit:"));
+    k.wait("condition=complete", "job/scratch");
+    let claims = object(k, &["pvc"])["items"].as_array().unwrap().clone();
+    let name = pod(k, "scratch")["metadata"]["name"].as_str().unwrap().to_owned();
+    assert_eq!((claims.len(), claims[0]["metadata"]["name"].as_str()), (2, Some(format!("{name}-shared").as_str())));
+    k.ok(&["delete", "job", "scratch", "--cascade=foreground"]);
+    for claim in claims {
+        k.wait("delete", &format!("pv/{}", claim["spec"]["volumeName"].as_str().unwrap()));
+    }
+}
+
+fn whole_pod(k: &Kubectl) {
+    let pod_fields = "      resources: {limits: {cpu: 500m, memory: 64Mi}}\n      \
+        securityContext: {supplementalGroups: [7], supplementalGroupsPolicy: Strict, appArmorProfile: {type: Unconfined}}\n";
+    let variable = "        env: [{name: MOST, valueFrom: {resourceFieldRef: {resource: limits.memory, divisor: 1Mi}}}]\n";
+    let script = "echo $MOST; id -G; cat /sys/fs/cgroup/memory.max /sys/fs/cgroup/memory/memory.limit_in_bytes 2>/dev/null; true";
+    k.apply(&job("whole", "Never", &[], &[container("app", script, variable)], pod_fields));
+    k.wait("condition=complete", "job/whole");
+    assert_eq!(k.ok(&["logs", "job/whole"]), "64\n0 7\n67108864\n");
+    assert_eq!(pod(k, "whole")["status"]["qosClass"], "Guaranteed");
+}
+
+/// An alias of a Service whose Endpoints are written by hand.
+fn services_for_others(k: &Kubectl) {
+    let serves = container("app", "echo found > /tmp/index.html; exec httpd -f -p 8080 -h /tmp", "");
+    k.apply(&job("behind", "Never", &[], &[serves], ""));
+    k.wait("jsonpath={.status.ready}=1", "job/behind");
+    let behind = pod(k, "behind");
+    let [address, namespace] = [&behind["status"]["podIP"], &behind["metadata"]["namespace"]].map(|text| text.as_str().unwrap());
+    k.apply(&format!(
+        "---\n{{apiVersion: v1, kind: Service, metadata: {{name: manual}}, spec: {{ports: [{{port: 80}}]}}}}\n---\n\
+         {{apiVersion: v1, kind: Endpoints, metadata: {{name: manual}}, subsets: [{{addresses: [{{ip: {address}}}], ports: [{{port: 8080}}]}}]}}\n"
+    ));
+    k.ok(&["create", "service", "externalname", "alias", "--external-name", &format!("manual.{namespace}.svc.cluster.local")]);
+    let asks =
+        container("app", r"until printf 'GET / HTTP/1.0\r\n\r\n' | nc -w 2 alias 80 2>/dev/null | grep -x found; do sleep 0.2; done", "");
+    k.apply(&job("asks", "Never", &[], &[asks], ""));
+    k.wait("condition=complete", "job/asks");
+    assert_eq!(k.ok(&["logs", "job/asks"]), "found\n");
 }
 
 /// Three files of 10 MiB and some, read as one.

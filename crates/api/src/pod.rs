@@ -5,6 +5,9 @@
 use k8s_openapi::api::core::v1::{Container, ContainerPort, Pod, PodCondition, PodSpec};
 use piecework_json::Value;
 
+/// With a container's name after it, the annotation that named its AppArmor profile before there was a field.
+pub const APP_ARMOR_OF_CONTAINER: &str = "container.apparmor.security.beta.kubernetes.io/";
+
 /// One without a status has not begun.
 pub fn phase(pod: &Pod) -> &str {
     pod.status.as_ref().and_then(|status| status.phase.as_deref()).unwrap_or("Pending")

@@ -30,8 +30,12 @@ impl QualityOfService {
         }
     }
 
-    /// `all`: CPU and memory of each container.
-    pub fn of(all: impl IntoIterator<Item = Asked>) -> Self {
+    /// CPU and memory of the Pod as a whole, which decide if it names any, and those of each container.
+    pub fn of(pod: [Asked; 2], containers: impl IntoIterator<Item = Asked>) -> Self {
+        if pod.iter().any(|asked| asked.request.or(asked.limit).is_some()) { Self::of_all(pod) } else { Self::of_all(containers) }
+    }
+
+    fn of_all(all: impl IntoIterator<Item = Asked>) -> Self {
         let (mut any, mut guaranteed) = (false, true);
         for Asked { request, limit } in all {
             // A missing request is as high as the limit; one of 0 is a request for nothing.
@@ -54,7 +58,8 @@ impl QualityOfService {
         };
         let asked =
             |container, resource| Asked { request: amount(container, "requests", resource), limit: amount(container, "limits", resource) };
-        Self::of(containers.flat_map(|container| ["cpu", "memory"].map(|resource| asked(container, resource))))
+        let both = |holder| ["cpu", "memory"].map(|resource| asked(holder, resource));
+        Self::of(both(spec), containers.flat_map(both))
     }
 }
 
@@ -79,5 +84,7 @@ mod tests {
             let containers: Vec<Value> = resources.as_array().into_iter().flatten().map(|r| json!({"resources": r})).collect();
             assert_eq!(QualityOfService::of_spec(&json!({"containers": containers})).as_str(), class, "{resources}");
         }
+        let whole = json!({"resources": {"limits": {"cpu": "1", "memory": "1Gi"}}, "containers": [{}]});
+        assert_eq!(QualityOfService::of_spec(&whole), QualityOfService::Guaranteed);
     }
 }

@@ -4,14 +4,14 @@
 
 use k8s_openapi::{
     api::{
-        core::v1::{Node, PersistentVolume, PersistentVolumeClaim},
+        core::v1::{Node, PersistentVolume, PersistentVolumeClaim, Pod, Volume},
         storage::v1::StorageClass,
     },
-    apimachinery::pkg::api::resource::Quantity as ApiQuantity,
+    apimachinery::pkg::{api::resource::Quantity as ApiQuantity, apis::meta::v1::ObjectMeta},
 };
 use std::{collections::BTreeMap, sync::Arc};
 
-use crate::{affinity, label_selector, quantity::Quantity};
+use crate::{admission::storage_class::OLD_CLASS, affinity, label_selector, quantity::Quantity};
 
 /// Of classes whose volumes people make.
 pub const NO_PROVISIONER: &str = "kubernetes.io/no-provisioner";
@@ -20,6 +20,30 @@ pub const PROVISIONER: &str = "piecework.dev/host-directory";
 /// Annotation of a claim whose class waits for a Pod: the node that was picked for this Pod.
 pub const SELECTED_NODE: &str = "volume.kubernetes.io/selected-node";
 const DIRECTORY: &str = "Filesystem";
+
+/// Whether a volume of a Pod is a claim: one that it names, or one that is made for it.
+pub fn is_claim(volume: &Volume) -> bool {
+    volume.persistent_volume_claim.is_some() || volume.ephemeral.is_some()
+}
+
+/// The name of the claim that is made for an `ephemeral` volume of a Pod.
+pub fn own_claim_name(pod: &str, volume: &str) -> String {
+    format!("{pod}-{volume}")
+}
+
+/// The name of the claim behind a volume of the Pod.
+pub fn claim_name(pod: &Pod, volume: &Volume) -> Option<String> {
+    let own = || volume.ephemeral.as_ref().map(|_| own_claim_name(pod.metadata.name.as_deref().unwrap_or_default(), &volume.name));
+    volume.persistent_volume_claim.as_ref().map(|source| source.claim_name.clone()).or_else(own)
+}
+
+/// Why a claim with the name of one that is made for the Pod is not that one. Names are not enough: it may hold somebody else's data.
+pub fn not_made_for(claim: &PersistentVolumeClaim, pod: &Pod) -> Option<String> {
+    let mut owners = claim.metadata.owner_references.iter().flatten();
+    let is_owned = owners.any(|owner| owner.controller == Some(true) && Some(&owner.uid) == pod.metadata.uid.as_ref());
+    let key = |of: &ObjectMeta| format!("{}/{}", of.namespace.as_deref().unwrap_or_default(), of.name.as_deref().unwrap_or_default());
+    (!is_owned).then(|| format!("PVC {} was not created for pod {} (pod is not owner)", key(&claim.metadata), key(&pod.metadata)))
+}
 
 /// Whether claims of the class get their volume when a Pod that wants it has a node.
 pub fn waits_for_consumer(class: &StorageClass) -> bool {
@@ -37,7 +61,16 @@ pub fn volume_name(claim: &PersistentVolumeClaim) -> Option<&str> {
 
 /// The class that a claim asks for; "" asks for volumes without one.
 pub fn class(claim: &PersistentVolumeClaim) -> &str {
-    claim.spec.as_ref().and_then(|spec| spec.storage_class_name.as_deref()).unwrap_or_default()
+    named_class(claim).unwrap_or_default()
+}
+
+/// None for a claim that says nothing, and so gets the default class.
+pub fn named_class(claim: &PersistentVolumeClaim) -> Option<&str> {
+    old_class(&claim.metadata).or_else(|| claim.spec.as_ref()?.storage_class_name.as_deref())
+}
+
+fn old_class(metadata: &ObjectMeta) -> Option<&str> {
+    metadata.annotations.as_ref()?.get(OLD_CLASS).map(String::as_str)
 }
 
 /// Whether the volume is set aside for this claim: by name (an administrator did it), or with its UID.
@@ -60,7 +93,7 @@ pub fn mismatch(claim: &PersistentVolumeClaim, volume: &PersistentVolume) -> Opt
     if storage(given.capacity.as_ref()) < requested(claim) {
         return Some("requested PV is too small");
     }
-    if given.storage_class_name.as_deref().unwrap_or_default() != class(claim) {
+    if old_class(&volume.metadata).or(given.storage_class_name.as_deref()).unwrap_or_default() != class(claim) {
         return Some("storageClassName does not match");
     }
     if given.volume_mode.as_deref().unwrap_or(DIRECTORY) != asked.volume_mode.as_deref().unwrap_or(DIRECTORY) {

@@ -64,17 +64,14 @@ pub(crate) async fn applied(
     let manager = options.manager(&exchange.headers);
     let author = write.author(&manager, &time);
     let applied = managed_fields::apply(write.kind, None, config, &author, options.force)?;
-    let object = applied.object.clone();
+    let object = without_version(applied.object.clone());
     brought(exchange, write.kind, write.namespace, object, options.dry_run, Owner::Applier(&applied, &manager)).await
 }
 
 /// A PUT of what does not exist, of a kind that is made so too.
-pub(crate) async fn put(exchange: &Exchange, write: &Write<'_>, mut object: Value, manager: &str) -> Outcome<(Arc<Decoded>, Vec<String>)> {
+pub(crate) async fn put(exchange: &Exchange, write: &Write<'_>, object: Value, manager: &str) -> Outcome<(Arc<Decoded>, Vec<String>)> {
     authorization::may_create(exchange, write.kind, write.namespace, write.name).await?;
-    // The version that the caller knew is gone with the object.
-    if let Some(metadata) = object.get_mut("metadata").and_then(Value::as_object_mut) {
-        metadata.remove("resourceVersion");
-    }
+    let object = without_version(object);
     brought(exchange, write.kind, write.namespace, object, write.dry_run, Owner::Creator(manager)).await
 }
 
@@ -137,16 +134,17 @@ pub(crate) async fn insert_as(
     }
     reset_metadata(state, kind, namespace, &mut object)?;
     let repeated = warnings::repeated_owners(&meta::unite_owner_references(&mut object));
-    if let Some(namespace) = namespace.filter(|_| kind.namespaced()) {
-        namespaces::accepts_new(state, kind, meta::name(&object), namespace).await?;
-    }
+    let open = match namespace.filter(|_| kind.namespaced()) {
+        Some(namespace) => Some(namespaces::accepts_new(state, kind, meta::name(&object), namespace).await?),
+        None => None,
+    };
     let base = object["metadata"]["generateName"].as_str().unwrap_or("").to_owned();
     let generate = meta::name(&object).is_empty() && !base.is_empty();
     let tries = if generate { MAX_GENERATED_NAME_TRIES } else { 1 };
     let mut name = meta::name(&object).to_owned();
     let (mut names_taken, mut turns_lost) = (0, 0);
     while names_taken < tries {
-        let turn = admission::turn(state, kind).await?;
+        let turn = admission::turn(state, kind, &object, None).await?;
         // Only a name that is made up and what a turn is for may need another try.
         let mut candidate = if generate || turn.is_some() { object.clone() } else { std::mem::take(&mut object) };
         if generate {
@@ -164,7 +162,7 @@ pub(crate) async fn insert_as(
         admission::complete(&review, &mut candidate).await?;
         valid(kind, &candidate)?;
         warnings.extend(admission::check(&review, &candidate).await?);
-        match store(&review, candidate, turn.as_ref().map(|turn| &turn.op)).await {
+        match store(&review, candidate, turn.as_ref().map(|turn| &turn.op), open.clone()).await {
             Ok(stored) => return Ok((stored, warnings)),
             Err(Lost::Failed(failure)) => return Err(failure),
             Err(Lost::Name) => names_taken += 1,
@@ -174,6 +172,14 @@ pub(crate) async fn insert_as(
     }
     let refusal = if generate { Status::no_free_name(kind, &name) } else { Status::already_exists(kind, &name) };
     Err(taken(state, kind, namespace, &name, refusal).await)
+}
+
+/// The version that the caller knew is gone with the object.
+fn without_version(mut object: Value) -> Value {
+    if let Some(metadata) = object.get_mut("metadata").and_then(Value::as_object_mut) {
+        metadata.remove("resourceVersion");
+    }
+    object
 }
 
 /// 409 for a name that is taken. Whoever creates an object anew has to know that the old one is only on its way out.
@@ -273,7 +279,8 @@ impl<E: Into<Failure>> From<E> for Lost {
     }
 }
 
-async fn store(review: &Review<'_>, mut object: Value, turn: Option<&Op>) -> Result<Arc<Decoded>, Lost> {
+/// `open`: the condition that the namespace takes new objects.
+async fn store(review: &Review<'_>, mut object: Value, turn: Option<&Op>, mut open: Option<Op>) -> Result<Arc<Decoded>, Lost> {
     let Review { state, by, kind, namespace, asked, dry_run, .. } = *review;
     let key: Arc<str> = keys::object(kind, namespace, meta::name(&object)).into();
     let value = keys::encode_within_limit(&object, 0)?;
@@ -286,12 +293,17 @@ async fn store(review: &Review<'_>, mut object: Value, turn: Option<&Op>) -> Res
         }
         capacity::check(state, by, &key, Growth::NewObject)?;
         let mut ops = vec![Op::Put { key: key.clone(), expect: Expect::Absent, value: value.clone() }];
-        ops.extend(turn.cloned());
+        ops.extend(turn.into_iter().chain(&open).cloned());
         let announced = state.decoded.announce(kind, &value, object);
         match charge.commit(&*state.store, Transaction { ops, relaxed: keys::relaxed(kind) }).await {
             Ok(committed) => return Ok(announced.stored(&key, committed.revision)),
-            Err(StoreError::Conflict { key: other, .. }) if &*other == admission::SERVICE_TURN => return Err(Lost::Turn),
-            Err(StoreError::Conflict { key: other, .. }) if other != key => object = announced.refused(),
+            Err(StoreError::Conflict { key: other, .. }) if &*other == admission::TURN => return Err(Lost::Turn),
+            Err(StoreError::Conflict { key: other, .. }) if other != key => {
+                object = announced.refused();
+                if let (Some(open), Some(namespace)) = (open.as_mut().filter(|open| *open.key() == other), namespace) {
+                    *open = namespaces::accepts_new(state, kind, meta::name(&object), namespace).await?;
+                }
+            }
             Err(StoreError::Conflict { .. }) => return Err(Lost::Name),
             Err(error) => return Err(error.into()),
         }

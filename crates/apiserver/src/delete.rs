@@ -149,7 +149,7 @@ pub(crate) fn check_preconditions(kind: &Kind, name: &str, options: &DeleteOptio
         ("ResourceVersion", &options.resource_version, meta::resource_version(object), "The object might have been modified"),
     ];
     for (what, wanted, actual, guess) in checks {
-        let Some(wanted) = wanted.as_deref().filter(|wanted| !wanted.is_empty() && *wanted != actual) else { continue };
+        let Some(wanted) = wanted.as_deref().filter(|wanted| *wanted != actual) else { continue };
         let why = format!("the {what} in the precondition ({wanted}) does not match the {what} in record ({actual}). {guess}");
         return Err(Status::not_as_expected(kind, name, &why).into());
     }

@@ -90,7 +90,7 @@ impl ApiServer {
             watches: Arc::default(),
             streams: Arc::default(),
             quota_turns: Turns::default(),
-            service_turn: tokio::sync::Mutex::default(),
+            turn: tokio::sync::Mutex::default(),
             root_ca: OnceLock::new(),
         });
         bootstrap::at_start(&state).await.map_err(StartError::creating("the initial objects"))?;

@@ -72,8 +72,8 @@ pub(crate) struct State {
     pub(crate) watches: Arc<LongRunning>,
     pub(crate) streams: Arc<LongRunning>,
     pub(crate) quota_turns: Turns,
-    /// Who creates a Service now.
-    pub(crate) service_turn: tokio::sync::Mutex<()>,
+    /// Who chooses something unique now (`admission::turn`).
+    pub(crate) turn: tokio::sync::Mutex<()>,
     /// Content of ConfigMap `kube-root-ca.crt`; nothing is published before it is known.
     pub(crate) root_ca: OnceLock<String>,
 }

@@ -173,7 +173,8 @@ pub(crate) async fn write(
             old: Some(old),
             dry_run: write.dry_run,
         };
-        let turn = admission::node_ports::change(&review, &mut new).await?;
+        let turn = admission::turn(state, write.kind, &new, Some(old)).await?;
+        admission::allocate(&review, &mut new).await?;
         warnings.extend(admission::check(&review, &new).await?);
         admission::certificates::check_part(&review, write.part, &new).await?;
         if write.dry_run {
@@ -256,8 +257,9 @@ fn admit(state: &State, write: &Write<'_>, old: &Value, mut new: Value) -> Outco
             (Vec::new(), validation::ephemeral_update(kind, &new, old))
         }
         Part::Finalize => {
-            strategy::prepare_finalize(&mut new, old);
-            (Vec::new(), validation::finalize_update(&new))
+            strategy::prepare_finalize(kind, &mut new, old);
+            defaults::apply_again(kind, &mut new, old);
+            (Vec::new(), validation::finalize_update(kind, &new, old))
         }
     };
     if errors.is_empty() { Ok((new, warnings)) } else { Err(Status::invalid(kind, write.name, errors).into()) }

@@ -191,10 +191,7 @@ impl Events {
             tokio::select! {
                 biased;
                 () = stopped(&mut self.stop) => return None,
-                batch = next_batch(&self.member, changes) => match batch {
-                    None => return None,
-                    Some(batch) => self.take_in_turn(batch).await,
-                },
+                // Before the changes: who reads more slowly than they come never runs out of them.
                 () = &mut self.deadline => {
                     if self.bookmarks.is_some() {
                         self.bookmark().await;
@@ -202,6 +199,10 @@ impl Events {
                     self.catch_up();
                     (self.changes, self.left_behind) = (None, None);
                 }
+                batch = next_batch(&self.member, changes) => match batch {
+                    None => return None,
+                    Some(batch) => self.take_in_turn(batch).await,
+                },
                 () = tick(&mut self.bookmarks) => self.bookmark().await,
             }
         }

@@ -37,7 +37,7 @@ pub fn reduce(pod: &mut Pod) {
 
 /// A claim stays while a Pod names it.
 fn claims(volumes: Option<Vec<Volume>>) -> Option<Vec<Volume>> {
-    let mut claims: Vec<Volume> = volumes?.into_iter().filter(|volume| volume.persistent_volume_claim.is_some()).collect();
+    let mut claims: Vec<Volume> = volumes?.into_iter().filter(piecework_api::volume_binding::is_claim).collect();
     claims.shrink_to_fit();
     (!claims.is_empty()).then_some(claims)
 }

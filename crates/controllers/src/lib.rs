@@ -10,6 +10,7 @@ pub mod certificates;
 pub mod cronjob;
 mod disruption;
 mod endpoints;
+mod ephemeral_volumes;
 mod finished_jobs;
 pub mod gc;
 mod informers;
@@ -118,6 +119,7 @@ pub async fn run(client: kube::Client, clock: Arc<dyn Clock>, options: Options) 
         certificates::start(&mut informers, &client, &clock, authority, &mut tasks);
         bootstrap_tokens::start(&mut informers, &client, &clock, &mut tasks);
     }
+    ephemeral_volumes::start(&mut informers, &client, &clock, &mut tasks);
     volumes::start(&mut informers, &client, &clock, options.volumes.clone(), &mut tasks);
     scheduling::start(&mut informers, &client, &clock, options.volumes.map(|host| host.node), &mut tasks);
     informers.run(&mut tasks);

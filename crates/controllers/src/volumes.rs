@@ -15,12 +15,12 @@ use futures::TryFutureExt;
 use k8s_openapi::api::{
     core::v1::{
         Node, NodeSelector, NodeSelectorRequirement, NodeSelectorTerm, ObjectReference, PersistentVolume, PersistentVolumeClaim, Pod,
-        VolumeNodeAffinity,
+        Volume, VolumeNodeAffinity,
     },
     storage::v1::StorageClass,
 };
 use kube::{Api, Client, api::PropagationPolicy};
-use piecework_api::pod;
+use piecework_api::{pod, volume_binding::claim_name};
 use piecework_client::{
     clock::Clock,
     informer::{Cache, Delta},
@@ -44,7 +44,7 @@ use std::{
     sync::{Arc, Mutex, PoisonError},
 };
 
-/// Index of Pods that have not ended by `namespace/claim`.
+/// Index of Pods that have not ended by `namespace/claim`, with `/uid` after it for a claim that is made for the Pod.
 const BY_CLAIM: &str = "claim";
 /// The same of Pods on nodes, also the thousands of a large Job that have ended: it counts only whether there is one.
 const BY_HELD_CLAIM: &str = "held claim";
@@ -184,7 +184,12 @@ impl Shell {
     fn new(informers: &mut Informers, client: &Client, clock: &Arc<dyn Clock>, host: Option<HostVolumes>) -> Self {
         let claims_if = |pod: &Pod, indexed: bool| -> Vec<String> {
             let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
-            claims::names(pod).filter(|_| indexed).map(|claim| format!("{namespace}/{claim}")).collect()
+            let key = |volume: &Volume| {
+                let claim = format!("{namespace}/{}", claim_name(pod, volume)?);
+                // The claim of an earlier Pod of this name has to go before this one can have its own.
+                Some(if volume.ephemeral.is_some() { format!("{claim}/{}", ownership::uid(&pod.metadata)) } else { claim })
+            };
+            pod.spec.iter().filter(|_| indexed).flat_map(|spec| spec.volumes.iter().flatten()).filter_map(key).collect()
         };
         informers.pods.informer.add_index(BY_CLAIM, move |pod: &Pod| claims_if(pod, !pod::has_ended(pod)));
         informers.pods.informer.add_index(BY_HELD_CLAIM, move |pod: &Pod| claims_if(pod, pod::node(pod).is_some()));
@@ -228,10 +233,11 @@ impl Shell {
         for claim in &claims {
             let of = ObjectRef::of(&claim.metadata);
             let key = format!("{}/{}", of.namespace, of.name);
-            let users = self.pods.by_index(BY_CLAIM, &key);
-            let mut all = Usage { held: self.pods.any_by_index(BY_HELD_CLAIM, &key), ..Usage::default() };
-            for pod in &users {
-                let one = usage_of(pod);
+            let of_owner = ownership::controller(&claim.metadata).map(|owner| format!("{key}/{}", owner.uid));
+            let keys = || std::iter::once(&key).chain(&of_owner);
+            let mut all = Usage { held: keys().any(|key| self.pods.any_by_index(BY_HELD_CLAIM, key)), ..Usage::default() };
+            for pod in keys().flat_map(|key| self.pods.by_index(BY_CLAIM, key)) {
+                let one = usage_of(&pod);
                 all.held |= one.held;
                 all.wanted |= one.wanted;
                 all.node = all.node.or(one.node);

@@ -155,6 +155,10 @@ pub struct Security {
     /// Nothing below `/proc` is masked or read-only (`procMount: Unmasked`).
     pub unmasked_proc: bool,
     pub seccomp: Seccomp,
+    /// Not the AppArmor profile that a CRI runtime has for all containers. This runtime has none.
+    pub without_app_armor: bool,
+    /// The groups that the image lists the user in do not count (`supplementalGroupsPolicy: Strict`).
+    pub only_named_groups: bool,
 }
 
 impl Security {

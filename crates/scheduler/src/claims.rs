@@ -9,12 +9,13 @@ use std::{
 };
 
 use k8s_openapi::api::{
-    core::v1::{Node, PersistentVolume, PersistentVolumeClaim, Pod},
+    core::v1::{Node, PersistentVolume, PersistentVolumeClaim, Pod, Volume},
     storage::v1::StorageClass,
 };
 
 use piecework_api::volume_binding::{
-    NO_PROVISIONER, PROVISIONER, class, is_for, reaches, requested, selected_node, smallest, volume_name, waits_for_consumer,
+    NO_PROVISIONER, PROVISIONER, claim_name, class, is_for, not_made_for, reaches, requested, selected_node, smallest, volume_name,
+    waits_for_consumer,
 };
 
 use crate::filter::{self, Room};
@@ -49,9 +50,13 @@ pub enum Readiness {
 }
 
 /// Names of the claims of a Pod.
-pub fn names(pod: &Pod) -> impl Iterator<Item = &str> {
+pub fn names(pod: &Pod) -> impl Iterator<Item = String> {
+    with_volumes(pod).map(|(name, _)| name)
+}
+
+fn with_volumes(pod: &Pod) -> impl Iterator<Item = (String, &Volume)> {
     let volumes = pod.spec.as_ref().and_then(|spec| spec.volumes.as_deref()).unwrap_or_default();
-    volumes.iter().filter_map(|volume| volume.persistent_volume_claim.as_ref()).map(|source| source.claim_name.as_str())
+    volumes.iter().filter_map(move |volume| Some((claim_name(pod, volume)?, volume)))
 }
 
 impl Claims {
@@ -89,14 +94,26 @@ impl Claims {
 
     /// The node that was picked for the Pod when its claims had no volumes. One that has its volume by now may be where it likes.
     pub fn selected(&self, pod: &Pod) -> Option<&str> {
-        let mut unbound = names(pod).filter_map(|name| self.get(pod, name)).filter(|claim| phase(claim) != Some("Bound"));
+        let mut unbound = names(pod).filter_map(|name| self.get(pod, &name)).filter(|claim| phase(claim) != Some("Bound"));
         unbound.find_map(|claim| selected_node(claim))
     }
 
     pub fn readiness(&self, pod: &Pod) -> Readiness {
         let mut readiness = Readiness::Ready;
-        for name in names(pod) {
-            let Some(claim) = self.get(pod, name) else { return Readiness::Refused(format!("persistentvolumeclaim {name:?} not found")) };
+        for (name, volume) in with_volumes(pod) {
+            let is_own = volume.ephemeral.is_some();
+            let claim = match self.get(pod, &name) {
+                Some(claim) => claim,
+                None if is_own => {
+                    return Readiness::Refused(format!(
+                        "waiting for ephemeral volume controller to create the persistentvolumeclaim {name:?}"
+                    ));
+                }
+                None => return Readiness::Refused(format!("persistentvolumeclaim {name:?} not found")),
+            };
+            if is_own && let Some(why) = not_made_for(claim, pod) {
+                return Readiness::Refused(why);
+            }
             if claim.metadata.deletion_timestamp.is_some() && phase(claim) != Some("Lost") {
                 return Readiness::Refused(format!("persistentvolumeclaim {name:?} is being deleted"));
             }
@@ -121,7 +138,7 @@ impl Claims {
     /// Whether a Pod, on whatever node, has a claim of this one's that only one Pod may use.
     pub fn is_taken(&self, pod: &Pod, rooms: &BTreeMap<&str, Room<'_>>) -> bool {
         let modes = |name: &str| self.get(pod, name).and_then(|claim| claim.spec.as_ref()?.access_modes.as_deref()).unwrap_or_default();
-        let alone: Vec<&str> = names(pod).filter(|name| modes(name).iter().any(|mode| mode == "ReadWriteOncePod")).collect();
+        let alone: Vec<String> = names(pod).filter(|name| modes(name).iter().any(|mode| mode == "ReadWriteOncePod")).collect();
         let uses = |other: &Pod| other.metadata.namespace == pod.metadata.namespace && names(other).any(|used| alone.contains(&used));
         !alone.is_empty() && rooms.values().flat_map(|room| &room.placed).any(|other| uses(other))
     }
@@ -132,7 +149,7 @@ impl Claims {
     /// Why the node cannot be the one.
     pub fn find(&self, pod: &Pod, node: &Node, taken: &BTreeSet<String>) -> Result<Vec<Choice>, &'static str> {
         let mut open: Vec<&Arc<PersistentVolumeClaim>> = Vec::new();
-        for claim in names(pod).filter_map(|name| self.get(pod, name)) {
+        for claim in names(pod).filter_map(|name| self.get(pod, &name)) {
             if let Some(name) = volume_name(claim) {
                 if self.volumes.get(name).is_some_and(|volume| !reaches(volume, node)) {
                     return Err("node(s) didn't match PersistentVolume's node affinity");

@@ -92,7 +92,7 @@ pub fn schedule(
     let decisions = queue.into_iter().filter_map(|pod| {
         let namespace = pod.metadata.namespace.as_deref();
         // A Pod before this one chooses for a claim of both; the claim's change brings this one back.
-        if claims::names(pod).any(|name| chosen.contains(&(namespace, name.to_owned()))) {
+        if claims::names(pod).any(|name| chosen.contains(&(namespace, name))) {
             return None;
         }
         let decision = decide(pod, &mut rooms, namespaces, claims, &mut volumes, &mut search);

@@ -23,9 +23,8 @@ pub fn add(to: &mut Amounts, more: &Amounts) {
     }
 }
 
-/// The Pod's `requests` or `limits`: app containers and sidecars together, or what start-up needs at its peak if that is more; amounts of
-/// the whole Pod replace the sum, overhead comes on top.
-pub fn effective(spec: &Value, list: &str) -> Amounts {
+/// The containers' `requests` or `limits`: app containers and sidecars together, or what start-up needs at its peak if that is more.
+pub fn of_containers(spec: &Value, list: &str) -> Amounts {
     let each = |field: &str| spec[field].as_array().into_iter().flatten();
     let mut running = Amounts::new();
     for container in each("containers") {
@@ -47,6 +46,12 @@ pub fn effective(spec: &Value, list: &str) -> Amounts {
         let larger = running.get(&name).copied().unwrap_or_default().max(amount);
         running.insert(name, larger);
     }
+    running
+}
+
+/// The Pod's: its own amounts replace those of its containers, overhead comes on top.
+pub fn effective(spec: &Value, list: &str) -> Amounts {
+    let mut running = of_containers(spec, list);
     running.extend(amounts(&spec["resources"][list]));
     let mut overhead = amounts(&spec["overhead"]);
     if list == "limits" {

@@ -35,7 +35,7 @@ pub fn usage(kind: &Kind, object: &Value) -> Amounts {
     match kind.kind {
         "Pod" => pod(object, &mut used),
         "Service" => service(&object["spec"], &mut used),
-        "PersistentVolumeClaim" => claim(&object["spec"], &mut used),
+        "PersistentVolumeClaim" => claim(object, &mut used),
         _ => {}
     }
     used
@@ -76,10 +76,10 @@ fn service(spec: &Value, used: &mut Amounts) {
     }
 }
 
-fn claim(spec: &Value, used: &mut Amounts) {
-    let storage = pod_resources::amounts(&spec["resources"]["requests"]).get("storage").copied().unwrap_or_default();
+fn claim(claim: &Value, used: &mut Amounts) {
+    let storage = pod_resources::amounts(&claim["spec"]["resources"]["requests"]).get("storage").copied().unwrap_or_default();
     used.insert("requests.storage".to_owned(), storage);
-    if let Some(class) = spec["storageClassName"].as_str().filter(|class| !class.is_empty()) {
+    if let Some(class) = super::storage_class::named(claim).filter(|class| !class.is_empty()) {
         used.insert(format!("{class}.storageclass.storage.k8s.io/requests.storage"), storage);
         used.insert(format!("{class}.storageclass.storage.k8s.io/persistentvolumeclaims"), one());
     }
@@ -277,7 +277,7 @@ pub fn has_more_room(before: &Value, after: Option<&Value>) -> bool {
 
 /// Bytes in the binary spelling where that is exact and no longer than the decimal one (a sum does not remember how its parts were
 /// written), everything else decimal.
-pub(super) fn print(name: &str, amount: Quantity) -> String {
+pub(crate) fn print(name: &str, amount: Quantity) -> String {
     let decimal = amount.to_string();
     let bytes = ["memory", "storage", "hugepages-"].iter().any(|part| name.contains(part)) && !name.contains("claims");
     let value = amount.value();

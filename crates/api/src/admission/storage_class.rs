@@ -8,6 +8,13 @@ use piecework_json::{Value, json};
 use crate::{meta, quantity::Quantity};
 
 const IS_DEFAULT: [&str; 2] = ["storageclass.kubernetes.io/is-default-class", "storageclass.beta.kubernetes.io/is-default-class"];
+/// Names the class of a claim or a volume in manifests from before there was a field for it, and wins over that.
+pub const OLD_CLASS: &str = "volume.beta.kubernetes.io/storage-class";
+
+/// The class that a claim or a volume names.
+pub fn named(object: &Value) -> Option<&str> {
+    object["metadata"]["annotations"][OLD_CLASS].as_str().or(object["spec"]["storageClassName"].as_str())
+}
 
 /// Whether claims without a class get this one.
 pub fn is_default(class: &Value) -> bool {
@@ -22,7 +29,7 @@ pub fn requested(claim: &Value) -> Quantity {
 
 /// Gives a claim that says nothing the default class: of several the newest, then the first by name.
 pub fn complete(classes: &[&Value], claim: &mut Value) {
-    if !claim["spec"]["storageClassName"].is_null() || !claim["spec"].is_object() {
+    if named(claim).is_some() || !claim["spec"].is_object() {
         return;
     }
     let created = |class: &Value| class["metadata"]["creationTimestamp"].as_str().unwrap_or_default().to_owned();

@@ -316,6 +316,7 @@ fn service(object: &mut Value) {
         }
     }
     if spec["type"] == "ExternalName" {
+        spec.as_object_mut().into_iter().for_each(|fields| _ = fields.remove("internalTrafficPolicy"));
         return;
     }
     set_text(spec, "internalTrafficPolicy", "Cluster");
@@ -380,6 +381,8 @@ fn limit_range(object: &mut Value) {
 
 /// The immutable label by which selectors find a namespace by name.
 fn namespace(object: &mut Value) {
+    set(object, "status", Map::new());
+    object.get_mut("status").into_iter().for_each(|status| set_text(status, "phase", "Active"));
     let name = crate::meta::name(object).to_owned();
     if !name.is_empty() {
         set(&mut object["metadata"], "labels", Map::new());

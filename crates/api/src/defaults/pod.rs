@@ -5,6 +5,7 @@
 use piecework_json::{Map, Value, json};
 
 use super::{TERMINATION_GRACE_PERIOD_SECONDS, each, quantities, set, set_amounts, set_text, spell};
+use crate::admission::{pod_resources, quota};
 
 /// Defaults of a Pod's or a template's `spec`.
 pub(super) fn pod_spec(spec: &mut Value) {
@@ -31,7 +32,9 @@ pub(super) fn pod_spec(spec: &mut Value) {
     if let Some(nodes) = spec.get_mut("affinity").and_then(|affinity| affinity.get_mut("nodeAffinity")) {
         each(nodes, "preferredDuringSchedulingIgnoredDuringExecution").for_each(|term| set(term, "preference", Map::new()));
     }
-    quantities(spec.get_mut("overhead"));
+    for amounts in ["/overhead", "/resources/limits", "/resources/requests"] {
+        quantities(spec.pointer_mut(amounts));
+    }
 }
 
 /// `serviceAccount` is the deprecated spelling of `serviceAccountName`: both are always shown with the same value.
@@ -119,6 +122,16 @@ pub(super) fn requests(pod_spec: &mut Value) {
             container.get_mut("resources").into_iter().for_each(|resources| set_amounts(resources, "limits", "requests"));
         }
     }
+    // A Pod with limits of its own asks for what its containers do, and where they say nothing, for its limits.
+    if pod_spec["resources"]["limits"].as_object().is_some_and(|limits| !limits.is_empty()) {
+        let together = pod_resources::of_containers(pod_spec, "requests");
+        let resources = &mut pod_spec["resources"];
+        set(resources, "requests", Map::new());
+        for (name, amount) in together.iter().filter(|(name, _)| matches!(name.as_str(), "cpu" | "memory")) {
+            set(&mut resources["requests"], name, quota::print(name, *amount));
+        }
+        set_amounts(resources, "limits", "requests");
+    }
 }
 
 fn volume(volume: &mut Value) {
@@ -147,8 +160,12 @@ fn volume(volume: &mut Value) {
     if let Some(host) = volume.get_mut("hostPath").filter(|h| h.is_object()) {
         set(host, "type", "");
     }
-    if let Some(claim) = volume.get_mut("ephemeral").and_then(|e| e.get_mut("volumeClaimTemplate")).and_then(|t| t.get_mut("spec")) {
-        set_text(claim, "volumeMode", "Filesystem");
+    if let Some(template) = volume.get_mut("ephemeral").and_then(|source| source.get_mut("volumeClaimTemplate")) {
+        set(template, "metadata", Map::new());
+        template.get_mut("spec").into_iter().for_each(|claim| set_text(claim, "volumeMode", "Filesystem"));
+        for amounts in ["/spec/resources/limits", "/spec/resources/requests"] {
+            quantities(template.pointer_mut(amounts));
+        }
     }
     if let Some(size) = volume.get_mut("emptyDir").and_then(|e| e.get_mut("sizeLimit")) {
         spell(size);

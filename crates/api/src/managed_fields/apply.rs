@@ -147,7 +147,7 @@ fn entry(kind: &Kind, author: &Author<'_>, operation: Operation) -> Entry {
 fn scoped(kind: &Kind, config: &Value, author: &Author<'_>) -> Value {
     let mut config = config.clone();
     if let Some(map) = config.as_object_mut() {
-        if author.subresource == "status" {
+        if matches!(author.subresource, "status" | "approval") {
             map.retain(|name, _| matches!(name.as_str(), "apiVersion" | "kind" | "metadata" | "status"));
         } else if author.subresource == "ephemeralcontainers" {
             map.retain(|name, _| matches!(name.as_str(), "apiVersion" | "kind" | "metadata" | "spec"));

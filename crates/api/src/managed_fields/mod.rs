@@ -172,7 +172,7 @@ fn strip(kind: &Kind, set: &mut FieldSet, subresource: &str) {
         set.cut(&["metadata", field]);
     }
     disown_metadata(set);
-    if subresource == "status" {
+    if matches!(subresource, "status" | "approval") {
         set.nodes.retain(|element, _| matches!(element, path::PathElement::Field(name) if name == "metadata" || name == "status"));
     } else if kind.subresource("status").is_some() {
         set.cut(&["status"]);

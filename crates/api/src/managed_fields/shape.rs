@@ -22,8 +22,11 @@ pub(super) enum Shape {
 
 /// Key fields that may be left out, with the value that they then have: (definition, field, value). The published schema declares exactly
 /// these.
-const KEY_DEFAULTS: &[(&str, &str, &str)] =
-    &[("io.k8s.api.core.v1.ContainerPort", "protocol", "TCP"), ("io.k8s.api.core.v1.ServicePort", "protocol", "TCP")];
+const KEY_DEFAULTS: &[(&str, &str, &str)] = &[
+    ("io.k8s.api.core.v1.ContainerPort", "protocol", "TCP"),
+    ("io.k8s.api.core.v1.ServicePort", "protocol", "TCP"),
+    ("io.k8s.api.core.v1.LocalObjectReference", "name", ""),
+];
 
 impl Shape {
     pub(super) fn of_field(field: &'static Field) -> Self {

@@ -178,6 +178,9 @@ pub fn prepare_status_update(kind: &Kind, new: &mut Value, old: &Value) {
         fill(condition, &times);
     }
     if kind.kind == "Pod" {
+        if new["status"].is_null() {
+            new["status"] = json!({});
+        }
         new.get_mut("status").into_iter().for_each(pod_status::complete);
         let owners = old["metadata"].get("ownerReferences").cloned();
         replace(metadata_map(new), "ownerReferences", owners);
@@ -247,10 +250,11 @@ pub fn prepare_ephemeral_update(kind: &Kind, new: &mut Value, old: &Value) {
     }
 }
 
-/// `namespaces/NAME/finalize`: only `spec.finalizers` changes. An empty list is none.
-pub fn prepare_finalize(new: &mut Value, old: &Value) {
+/// `namespaces/NAME/finalize`: everything but the status changes, also `spec.finalizers`. An empty list is none.
+pub fn prepare_finalize(kind: &Kind, new: &mut Value, old: &Value) {
     let finalizers = new["spec"].get("finalizers").filter(|list| list.as_array().is_some_and(|list| !list.is_empty())).cloned();
-    *new = old.clone();
+    keep_system_metadata(kind, new, old);
+    keep(new, old, "status");
     if !new["spec"].is_object() {
         new["spec"] = json!({});
     }
@@ -316,7 +320,7 @@ fn keep_system_metadata(kind: &Kind, new: &mut Value, old: &Value) {
     if meta::deleting(old) {
         metadata.remove("deletionTimestamp");
     }
-    for field in ["name", "namespace", "uid", "deletionTimestamp", "deletionGracePeriodSeconds", "generateName"] {
+    for field in ["name", "namespace", "uid", "deletionTimestamp", "deletionGracePeriodSeconds"] {
         let absent = metadata.get(field).is_none_or(|value| value.is_null() || value == "");
         if absent {
             replace(metadata, field, before(field));

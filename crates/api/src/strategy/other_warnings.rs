@@ -2,11 +2,9 @@
 //!
 //! In: a prepared object. Out: one sentence per surprise. Never: an error, a secret.
 
-use crate::{kinds::Kind, meta, quantity::Quantity};
+use crate::{admission::storage_class::OLD_CLASS, kinds::Kind, meta, quantity::Quantity};
 use base64::{Engine, engine::general_purpose::STANDARD as BASE64};
 use piecework_json::Value;
-
-const OLD_CLASS: &str = "volume.beta.kubernetes.io/storage-class";
 
 /// Those of any object.
 pub fn of(kind: &Kind, object: &Value) -> Vec<String> {

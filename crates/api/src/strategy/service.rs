@@ -13,7 +13,13 @@ const OF_TYPES: &[(&str, &[&str])] = &[
     ("allocateLoadBalancerNodePorts", &["LoadBalancer"]),
     ("loadBalancerClass", &["LoadBalancer"]),
     ("externalTrafficPolicy", &["LoadBalancer", "NodePort"]),
+    ("clusterIP", WITH_ADDRESS),
+    ("clusterIPs", WITH_ADDRESS),
+    ("ipFamilies", WITH_ADDRESS),
+    ("ipFamilyPolicy", WITH_ADDRESS),
+    ("externalName", &["ExternalName"]),
 ];
+const WITH_ADDRESS: &[&str] = &["ClusterIP", "LoadBalancer", "NodePort"];
 
 pub(super) fn update(new: &mut Value, old: &Value) {
     keep_address(new, old);

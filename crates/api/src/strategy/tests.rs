@@ -156,7 +156,7 @@ fn namespaces_become_active_with_the_finalizer() {
     prepare_update(namespace, &mut update, &object);
     assert_eq!((&update["spec"], &update["status"]), (&object["spec"], &object["status"]));
     let mut finalize = json!({"metadata": {"name": "n"}, "spec": {"finalizers": []}});
-    prepare_finalize(&mut finalize, &object);
+    prepare_finalize(namespace, &mut finalize, &object);
     assert_eq!(finalize["spec"], json!({}), "as it is stored");
     assert_eq!(finalize["status"], json!({"phase": "Active"}));
 }

@@ -10,7 +10,7 @@ mod tree;
 
 pub use rows::{CLAIM, HONOURED_JOB, HONOURED_POD, JOB, POD, SAFE_SYSCTLS, SERVICE, VOLUME};
 
-use crate::{kinds::Kind, status::FieldError};
+use crate::{kinds::Kind, pod::APP_ARMOR_OF_CONTAINER, status::FieldError};
 use piecework_json::Value;
 use std::sync::LazyLock;
 use tree::Tree;
@@ -57,12 +57,13 @@ pub fn refusals(kind: &Kind, object: &Value) -> Vec<FieldError> {
     let of_job = |job: &Value, path: &str| {
         let mut errors = OF_JOBS.refusals(job, path);
         errors.extend(OF_PODS.refusals(&job["template"]["spec"], &format!("{path}.template.spec")));
+        errors.extend(profiles_by_annotation(&job["template"], &format!("{path}.template.metadata")));
         errors
     };
     match kind.kind {
         "Job" => of_job(spec, "spec"),
         "CronJob" => of_job(&spec["jobTemplate"]["spec"], "spec.jobTemplate.spec"),
-        "Pod" => refusals_of_pod(spec),
+        "Pod" => refusals_of_pod(spec).into_iter().chain(profiles_by_annotation(object, "metadata")).collect(),
         "PersistentVolumeClaim" => OF_CLAIMS.refusals(spec, "spec"),
         "PersistentVolume" => OF_VOLUMES.refusals(spec, "spec"),
         "Service" => OF_SERVICES.refusals(spec, "spec"),
@@ -73,6 +74,14 @@ pub fn refusals(kind: &Kind, object: &Value) -> Vec<FieldError> {
 /// The same of a Pod's `spec` alone.
 pub fn refusals_of_pod(spec: &Value) -> Vec<FieldError> {
     OF_PODS.refusals(spec, "spec")
+}
+
+/// Before there was a field, an annotation named a container's AppArmor profile. Whoever has written one of their own counts on it.
+fn profiles_by_annotation(pod: &Value, path: &str) -> Vec<FieldError> {
+    let annotations = crate::meta::annotations(pod).into_iter().flatten();
+    let is_own = |profile: &Value| profile.as_str().is_some_and(|profile| profile.starts_with("localhost/"));
+    let own = annotations.filter(|(key, profile)| key.starts_with(APP_ARMOR_OF_CONTAINER) && is_own(profile));
+    own.map(|(key, _)| FieldError::forbidden(format!("{path}.annotations[{key}]"), format!("piecework {}", rows::NO_APP_ARMOR))).collect()
 }
 
 impl Refusal {

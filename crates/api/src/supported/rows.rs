@@ -17,8 +17,6 @@ pub const JOB: &[Refusal] = &[row("scheduling", Present, "does not schedule grou
 /// Refused fields of a Service's `spec`, beside those that the API itself refuses for its type. `loadBalancerIP` and `loadBalancerClass`
 /// are wishes to a load balancer: nobody provides one, and `kubectl get` says so (`<pending>`).
 pub const SERVICE: &[Refusal] = &[
-    row("type", Other(&["ClusterIP", "LoadBalancer", "NodePort"]), "serves no names for what is outside of the cluster"),
-    row("externalName", Set, "serves no names for what is outside of the cluster"),
     row("externalIPs", Set, "serves Services under addresses of the cluster and its nodes only"),
     row("loadBalancerSourceRanges", Set, "lets everybody reach the ports of nodes"),
     row("ipFamilyPolicy", Other(&["SingleStack", "PreferDualStack"]), "serves one address family"),
@@ -69,7 +67,6 @@ pub const POD: &[Refusal] = &[
     row("containers[].lifecycle.preStop.tcpSocket", Present, HOOK_TCP),
     row("containers[].volumeDevices", Set, "does not attach block devices"),
     row("containers[].restartPolicyRules[].action", Other(&["Restart"]), "restarts the container that ended, not the whole Pod"),
-    row("containers[].resizePolicy", Set, "does not resize running containers yet"),
     row("containers[].env[].valueFrom.fileKeyRef", Present, "does not read variables from files yet"),
     row("containers[].resources.limits", ResourcesOther(&["cpu", "memory", "ephemeral-storage"]), "does not limit this resource yet"),
     row("containers[].resources.requests", ResourcesOther(&["cpu", "memory", "ephemeral-storage"]), "does not know this resource"),
@@ -77,7 +74,8 @@ pub const POD: &[Refusal] = &[
     row("containers[].volumeMounts[].bindMountOptions", Present, "does not take mount options"),
     row("containers[].securityContext.seLinuxOptions", Set, "does not set SELinux labels"),
     row("containers[].securityContext.windowsOptions", Set, "runs Linux containers only"),
-    row("containers[].securityContext.appArmorProfile", Present, "does not load AppArmor profiles"),
+    row("containers[].securityContext.appArmorProfile.type", Other(&["Unconfined"]), NO_APP_ARMOR),
+    row("containers[].securityContext.appArmorProfile.localhostProfile", Set, NO_APP_ARMOR),
     // Volumes: parts of the sources that are mounted, and all other sources.
     row("volumes[].emptyDir.medium", Other(&["Memory"]), "keeps emptyDir volumes on disk or in memory"),
     row("volumes[].configMap.defaultUser", Set, "does not change the owner of volumes yet"),
@@ -93,7 +91,10 @@ pub const POD: &[Refusal] = &[
     row("volumes[].projected.sources[].serviceAccountToken.user", Set, "does not change the owner of volumes yet"),
     row("volumes[].projected.sources[].clusterTrustBundle", Present, "has no ClusterTrustBundles"),
     row("volumes[].projected.sources[].podCertificate", Present, "does not issue certificates to Pods"),
-    row("volumes[].ephemeral", Present, NO_VOLUME),
+    row("volumes[].ephemeral.volumeClaimTemplate.spec.dataSource", Present, "does not fill volumes from others"),
+    row("volumes[].ephemeral.volumeClaimTemplate.spec.dataSourceRef", Present, "does not fill volumes from others"),
+    row("volumes[].ephemeral.volumeClaimTemplate.spec.volumeAttributesClassName", Set, "has no VolumeAttributesClasses"),
+    row("volumes[].ephemeral.volumeClaimTemplate.spec.volumeMode", Other(&["Filesystem"]), "does not attach block devices"),
     row("volumes[].image", Present, NO_VOLUME),
     row("volumes[].csi", Present, NO_VOLUME),
     row("volumes[].nfs", Present, NO_VOLUME),
@@ -121,14 +122,16 @@ pub const POD: &[Refusal] = &[
     row("os.name", Other(&["linux"]), "runs Linux containers only"),
     row("runtimeClassName", Set, "has one container runtime"),
     row("overhead", Set, "has one container runtime, without overhead"),
-    row("resources", Set, "does not have resources per Pod yet"),
+    row("resources.limits", ResourcesOther(&["cpu", "memory"]), "does not limit this resource yet"),
+    row("resources.requests", ResourcesOther(&["cpu", "memory"]), "does not know this resource"),
+    row("resources.claims", Set, "does not allocate devices"),
     row("evictionResponders", Set, "does not ask before eviction"),
     row("securityContext.seLinuxOptions", Set, "does not set SELinux labels"),
     row("securityContext.seLinuxChangePolicy", Set, "does not set SELinux labels"),
     row("securityContext.windowsOptions", Set, "runs Linux containers only"),
-    row("securityContext.appArmorProfile", Present, "does not load AppArmor profiles"),
+    row("securityContext.appArmorProfile.type", Other(&["Unconfined"]), NO_APP_ARMOR),
+    row("securityContext.appArmorProfile.localhostProfile", Set, NO_APP_ARMOR),
     row("securityContext.sysctls[].name", OtherSysctl(SAFE_SYSCTLS), "sets only kernel parameters that are safe for the whole node"),
-    row("securityContext.supplementalGroupsPolicy", Other(&["Merge"]), "always merges groups with those of the image"),
     // Scheduling.
     row("schedulingGroup", Set, "does not schedule groups of Pods"),
     row("resourceClaims", Set, "does not allocate devices"),
@@ -149,8 +152,10 @@ pub const SAFE_SYSCTLS: &[&str] = &[
     "net.ipv4.tcp_syncookies",
     "net.ipv4.tcp_wmem",
 ];
+pub(super) const NO_APP_ARMOR: &str = "does not load AppArmor profiles";
 const HOOK_TCP: &str = "does not open connections as a lifecycle hook; no cluster does";
-const NO_VOLUME: &str = "mounts emptyDir, hostPath, configMap, secret, projected, downwardAPI and persistentVolumeClaim volumes only";
+const NO_VOLUME: &str =
+    "mounts emptyDir, hostPath, configMap, secret, projected, downwardAPI, ephemeral and persistentVolumeClaim volumes only";
 const NO_PERSISTENT: &str = "has volumes of the types hostPath and local only";
 
 /// Honoured fields of a Job's `spec`; `**` takes everything below.
@@ -220,6 +225,7 @@ pub const HONOURED_POD: &[&str] = &[
     "securityContext.seccompProfile.localhostProfile",
     "securityContext.seccompProfile.type",
     "securityContext.supplementalGroups",
+    "securityContext.supplementalGroupsPolicy",
     "securityContext.sysctls[].value",
     "containers[].args",
     "containers[].command",
@@ -265,6 +271,8 @@ pub const HONOURED_POD: &[&str] = &[
     "containers[].readinessProbe.tcpSocket.**",
     "containers[].readinessProbe.terminationGracePeriodSeconds",
     "containers[].readinessProbe.timeoutSeconds",
+    // What a resize would do; there is none.
+    "containers[].resizePolicy.**",
     "containers[].restartPolicy",
     "containers[].restartPolicyRules[].exitCodes.**",
     "containers[].securityContext.allowPrivilegeEscalation",
@@ -313,6 +321,12 @@ pub const HONOURED_POD: &[&str] = &[
     "volumes[].downwardAPI.items[].path",
     "volumes[].downwardAPI.items[].resourceFieldRef.**",
     "volumes[].persistentVolumeClaim.**",
+    "volumes[].ephemeral.volumeClaimTemplate.metadata.**",
+    "volumes[].ephemeral.volumeClaimTemplate.spec.accessModes",
+    "volumes[].ephemeral.volumeClaimTemplate.spec.resources.**",
+    "volumes[].ephemeral.volumeClaimTemplate.spec.selector.**",
+    "volumes[].ephemeral.volumeClaimTemplate.spec.storageClassName",
+    "volumes[].ephemeral.volumeClaimTemplate.spec.volumeName",
     "volumes[].projected.defaultMode",
     "volumes[].projected.sources[].configMap.items[].key",
     "volumes[].projected.sources[].configMap.items[].mode",

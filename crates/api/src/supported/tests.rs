@@ -41,6 +41,8 @@ fn the_error_names_the_field() {
             "spec.jobTemplate.spec.template.spec.hostUsers: Forbidden: piecework does not make user namespaces yet",
         ]
     );
+    let profile = |name: &str| json!({"metadata": {"annotations": {"container.apparmor.security.beta.kubernetes.io/c": name}}});
+    assert_eq!(["localhost/mine", "unconfined"].map(|name| refused("v1", "Pod", profile(name)).len()), [1, 0]);
     assert_eq!(refused("v1", "ConfigMap", json!({"spec": {"ephemeralContainers": [{}]}})), Vec::<String>::new());
 }
 

@@ -14,6 +14,7 @@ mod endpoints;
 mod environment;
 mod ephemeral;
 mod event;
+mod gated_placement;
 pub mod indexes;
 mod job;
 mod job_policies;
@@ -149,11 +150,14 @@ pub fn status_update(kind: &Kind, new: &Value, old: &Value) -> Vec<FieldError> {
 }
 
 /// Rules of a write to `/finalize` of a Namespace.
-pub fn finalize_update(new: &Value) -> Vec<FieldError> {
-    let finalizers = new["spec"]["finalizers"].as_array().into_iter().flatten().enumerate();
-    finalizers
-        .flat_map(|(at, name)| metadata::finalizer_name(name.as_str().unwrap_or_default(), &format!("spec.finalizers[{at}]")))
-        .collect()
+pub fn finalize_update(kind: &Kind, new: &Value, old: &Value) -> Vec<FieldError> {
+    let mut errors = Vec::from_iter(excess(kind, new, Some(old)));
+    metadata::create(kind, new, &mut errors);
+    metadata::update(kind, new, old, &mut errors);
+    for (at, name) in new["spec"]["finalizers"].as_array().into_iter().flatten().enumerate() {
+        errors.extend(metadata::finalizer_name(name.as_str().unwrap_or_default(), &format!("spec.finalizers[{at}]")));
+    }
+    unique(errors)
 }
 
 /// Rules of a write to `/ephemeralcontainers` of a Pod.

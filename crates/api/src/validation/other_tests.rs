@@ -3,17 +3,12 @@
 
 use super::{
     create, rules,
-    samples::{prepared, texts, with},
+    samples::{assert_errors, prepared, texts, with},
     update,
 };
 use crate::kinds::{by_kind, kinds};
 use piecework_json::{Value, json};
 use proptest::prelude::*;
-
-fn assert_errors(found: Vec<String>, expected: &[&str], what: &str) {
-    let fits = found.len() == expected.len() && found.iter().zip(expected).all(|(f, e)| f.starts_with(e));
-    assert!(fits, "{what}\nfound {found:#?}\nexpected {expected:#?}");
-}
 
 fn config_map() -> Value {
     prepared("v1", "ConfigMap", json!({"metadata": {"name": "c", "namespace": "default", "uid": "U"}, "data": {"a": "1"}}))
@@ -301,7 +296,7 @@ proptest! {
                 let mut updated = object.clone();
                 crate::strategy::prepare_update(kind, &mut updated, &base);
                 crate::strategy::prepare_status_update(kind, &mut updated, &object);
-                crate::strategy::prepare_finalize(&mut updated, &base);
+                crate::strategy::prepare_finalize(kind, &mut updated, &base);
                 crate::table::row(kind, &object, "2026-11-23T17:00:00Z".parse().unwrap());
                 rules(kind, &object, None);
             }

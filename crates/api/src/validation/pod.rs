@@ -5,7 +5,7 @@
 use super::{
     container, ephemeral, lifecycle, metadata, neighbours, placement, pod_annotations, pod_network,
     read::{in_range, int, list, one_of, present, shaped, text},
-    security, volume,
+    resources, security, volume,
 };
 use crate::{names, status::FieldError};
 use piecework_json::Value;
@@ -36,6 +36,7 @@ pub fn create(pod: &Value, old: Option<&Value>, errors: &mut Vec<FieldError>) {
         errors.push(FieldError::forbidden("spec.ephemeralContainers", "cannot be set on create"));
     }
     placed_and_gated(&pod["spec"], "spec", errors);
+    volume::names_of_own_claims(pod, errors);
 }
 
 /// Of a template too (spec/jobs.md 2.5): upstream lets it in, and then refuses every Pod that is made of it.
@@ -63,6 +64,7 @@ pub fn spec(spec: &Value, path: &str, errors: &mut Vec<FieldError>) {
     containers(spec, &format!("{path}.containers"), &volumes, errors);
     init_containers(spec, &format!("{path}.initContainers"), &volumes, errors);
     ephemeral::containers(spec, &format!("{path}.ephemeralContainers"), &volumes, errors);
+    resources::of_pod(spec, path, errors);
     ports_of_the_node(spec, path, errors);
     one_of(spec, path, "restartPolicy", &["Always", "OnFailure", "Never"], errors);
     one_of(spec, path, "dnsPolicy", &["ClusterFirstWithHostNet", "ClusterFirst", "Default", "None"], errors);
@@ -104,6 +106,7 @@ fn containers(spec: &Value, path: &str, volumes: &BTreeSet<String>, errors: &mut
     for (index, item) in all.iter().enumerate() {
         let path = format!("{path}[{index}]");
         container::one(item, &path, volumes, errors);
+        resources::resize_policy(spec, item, &path, errors);
         if !seen.insert(text(item, "name")) {
             errors.push(FieldError::duplicate(format!("{path}.name"), text(item, "name")));
         }
@@ -118,6 +121,7 @@ fn init_containers(spec: &Value, path: &str, volumes: &BTreeSet<String>, errors:
     for (index, item) in list(spec, "initContainers").iter().enumerate() {
         let at = format!("{path}[{index}]");
         container::one(item, &at, volumes, errors);
+        resources::resize_policy(spec, item, &at, errors);
         lifecycle::restarts(item, &at, errors);
         let name = text(item, "name");
         if seen.contains(name) {

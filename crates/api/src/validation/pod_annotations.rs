@@ -1,4 +1,4 @@
-//! Rules of the few annotations that mean something to a Pod: mirror Pods, the cost of a deletion, seccomp as it once was.
+//! Rules of the few annotations that mean something to a Pod: mirror Pods, the cost of a deletion, profiles as they once were.
 //!
 //! In: the annotations of a Pod or a template, and their path. Out: field errors. Never: other annotations.
 
@@ -6,7 +6,7 @@ use super::{
     read::{entries, text},
     volume,
 };
-use crate::status::FieldError;
+use crate::{pod::APP_ARMOR_OF_CONTAINER, status::FieldError};
 use piecework_json::Value;
 
 const MIRROR: &str = "kubernetes.io/config.mirror";
@@ -36,8 +36,13 @@ pub fn rules(annotations: &Value, old: &Value, spec: &Value, path: &str, errors:
     }
 }
 
-/// Whether a Pod mirrors a file of its node is settled when it is created.
+/// Whether a Pod mirrors a file of its node is settled when it is created. So is AppArmor, which Pod security looks at only then.
 pub fn update(new: &Value, old: &Value, path: &str, errors: &mut Vec<FieldError>) {
+    let of_app_armor = entries(new).chain(entries(old)).map(|(key, _)| key.as_str()).filter(|key| key.starts_with(APP_ARMOR_OF_CONTAINER));
+    for key in of_app_armor.filter(|key| new[*key] != old[*key]) {
+        let what = if old[key].is_null() { "add" } else { "remove or update" };
+        errors.push(FieldError::forbidden(format!("{path}[{key}]"), format!("may not {what} AppArmor annotations")));
+    }
     let what = match (new[MIRROR].as_str(), old[MIRROR].as_str()) {
         (Some(_), None) => "add",
         (after, Some(before)) if after != Some(before) => "remove or update",
@@ -74,5 +79,7 @@ mod tests {
         let mut errors = vec![];
         update(&json!({}), &json!({MIRROR: "a"}), "m", &mut errors);
         assert_eq!(errors[0].body(), "Forbidden: may not remove or update mirror pod annotation");
+        update(&json!({(format!("{APP_ARMOR_OF_CONTAINER}c")): "unconfined"}), &Value::Null, "m", &mut errors);
+        assert_eq!(errors[1].body(), "Forbidden: may not add AppArmor annotations");
     }
 }

@@ -3,7 +3,7 @@
 //! In: the new and the stored Pod. Out: field errors. Never: rules of the new object on its own (`pod`).
 
 use super::{
-    pod_annotations, pod_network,
+    gated_placement, pod_annotations, pod_network,
     read::{int, list, text},
 };
 use crate::{names, status::FieldError};
@@ -42,6 +42,13 @@ pub fn update(new: &Value, old: &Value, errors: &mut Vec<FieldError>) {
     }
     for field in ["activeDeadlineSeconds", "tolerations", "schedulingGates"] {
         put(&mut comparable, old, field);
+    }
+    if !list(old, "schedulingGates").is_empty() {
+        gated_placement::update(new, old, errors);
+        put(&mut comparable, old, "nodeSelector");
+        if ["podAffinity", "podAntiAffinity"].iter().all(|others| new["affinity"][*others] == old["affinity"][*others]) {
+            put(&mut comparable, old, "affinity");
+        }
     }
     let negative = int(old, "terminationGracePeriodSeconds").is_some_and(|s| s < 0);
     if negative && int(new, "terminationGracePeriodSeconds") == Some(1) {

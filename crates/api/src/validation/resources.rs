@@ -2,9 +2,13 @@
 //!
 //! In: a `resources` map. Out: field errors. Never: whether a node has that much (the scheduler's business).
 
-use super::{read::entries, resource_names};
-use crate::{quantity::Quantity, status::FieldError};
+use super::{
+    read::{entries, list, text},
+    resource_names,
+};
+use crate::{admission::pod_resources, quantity::Quantity, status::FieldError};
 use piecework_json::Value;
+use std::collections::BTreeSet;
 
 /// Every rule of the resources at `path`.
 pub fn all(resources: &Value, path: &str, errors: &mut Vec<FieldError>) {
@@ -36,6 +40,64 @@ pub fn all(resources: &Value, path: &str, errors: &mut Vec<FieldError>) {
     let all: Vec<&str> = entries(&resources["limits"]).chain(entries(&resources["requests"])).map(|(name, _)| name.as_str()).collect();
     if all.iter().any(|name| huge_pages(name)) && !all.iter().any(|name| matches!(*name, "cpu" | "memory")) {
         errors.push(FieldError::forbidden(path, "HugePages require cpu or memory"));
+    }
+}
+
+/// What a Pod has for all its containers together (KEP-2837). `path`: of its spec.
+pub fn of_pod(spec: &Value, path: &str, errors: &mut Vec<FieldError>) {
+    let (resources, path) = (&spec["resources"], format!("{path}.resources"));
+    if resources.is_null() {
+        return;
+    }
+    let before = errors.len();
+    for part in ["requests", "limits"] {
+        for (name, _) in entries(&resources[part]).filter(|(name, _)| !matches!(name.as_str(), "cpu" | "memory") && !huge_pages(name)) {
+            errors.push(FieldError::not_supported(format!("{path}.{part}[{name}]"), name.as_str(), &["cpu", "hugepages-", "memory"]));
+        }
+    }
+    if errors.len() > before {
+        return;
+    }
+    all(resources, &path, errors);
+    for (name, together) in pod_resources::of_containers(spec, "requests") {
+        let request = &resources["requests"][name.as_str()];
+        if quantity(request).is_some_and(|request| request < together) {
+            let why = format!(
+                "must be greater than or equal to aggregate container requests of {}",
+                crate::admission::quota::print(&name, together)
+            );
+            errors.push(FieldError::invalid(format!("{path}.requests[{name}]"), request.clone(), why));
+        }
+    }
+    for (index, container) in list(spec, "containers").iter().enumerate() {
+        for (name, own) in entries(&container["resources"]["limits"]) {
+            let most = &resources["limits"][name];
+            if quantity(most).is_some_and(|most| quantity(own) > Some(most)) {
+                let why = format!("must be less than or equal to pod limits of {}", most.as_str().unwrap_or_default());
+                errors.push(FieldError::invalid(format!("{path}.containers[{index}][{name}].limits"), own.clone(), why));
+            }
+        }
+    }
+}
+
+/// What would become of a container if it were resized. Upstream's paths have no index, but for a duplicate.
+pub fn resize_policy(spec: &Value, container: &Value, path: &str, errors: &mut Vec<FieldError>) {
+    let (policies, path) = (list(container, "resizePolicy"), format!("{path}.resizePolicy"));
+    let mut seen = BTreeSet::new();
+    for (index, policy) in policies.iter().enumerate() {
+        if !seen.insert(text(policy, "resourceName")) {
+            errors.push(FieldError::duplicate(format!("{path}[{index}]"), text(policy, "resourceName")));
+        }
+        for (field, allowed) in [("resourceName", ["cpu", "memory"]), ("restartPolicy", ["NotRequired", "RestartContainer"])] {
+            match text(policy, field) {
+                "" => errors.push(FieldError::required(&path, "")),
+                value if !allowed.contains(&value) => errors.push(FieldError::not_supported(&path, value, &allowed)),
+                _ => {}
+            }
+        }
+        if spec["restartPolicy"] == "Never" && policy["restartPolicy"] != "NotRequired" {
+            errors.push(FieldError::invalid(&path, text(policy, "restartPolicy"), "must be 'NotRequired' when `restartPolicy` is 'Never'"));
+        }
     }
 }
 

@@ -35,6 +35,7 @@ pub fn pod(spec: &Value, path: &str, errors: &mut Vec<FieldError>) {
     parameters(spec, &format!("{at}.sysctls"), errors);
     among(context, &at, "fsGroupChangePolicy", &["Always", "OnRootMismatch"], errors);
     system_calls(&context["seccompProfile"], &format!("{at}.seccompProfile"), errors);
+    app_armor(&context["appArmorProfile"], &format!("{at}.appArmorProfile"), errors);
     among(context, &at, "supplementalGroupsPolicy", &["Merge", "Strict"], errors);
 }
 
@@ -45,6 +46,7 @@ pub fn container(context: &Value, path: &str, errors: &mut Vec<FieldError>) {
     }
     among(context, path, "procMount", &["Default", "Unmasked"], errors);
     system_calls(&context["seccompProfile"], &format!("{path}.seccompProfile"), errors);
+    app_armor(&context["appArmorProfile"], &format!("{path}.appArmorProfile"), errors);
     if context["allowPrivilegeEscalation"] != false {
         return;
     }
@@ -107,6 +109,18 @@ fn system_calls(profile: &Value, path: &str, errors: &mut Vec<FieldError>) {
             errors.push(FieldError::invalid(at, "", "can only be set when seccomp type is Localhost").showing(&shown_profile(profile)))
         }
         (false, false) => {}
+    }
+}
+
+/// All but `Unconfined` is refused afterwards (`supported`).
+fn app_armor(profile: &Value, path: &str, errors: &mut Vec<FieldError>) {
+    if !profile.is_null() && text(profile, "type").is_empty() {
+        errors.push(FieldError::required(format!("{path}.type"), "type is required when appArmorProfile is set"));
+    }
+    one_of(profile, path, "type", &["Localhost", "RuntimeDefault", "Unconfined"], errors);
+    if profile["type"] != "Localhost" && present(profile, "localhostProfile") {
+        let why = "can only be set when AppArmor type is Localhost";
+        errors.push(FieldError::invalid(format!("{path}.localhostProfile"), text(profile, "localhostProfile"), why));
     }
 }
 

@@ -62,7 +62,11 @@ pub fn service(service: &Value, old: Option<&Value>, errors: &mut Vec<FieldError
         let why = format!("must be greater than 0 and less than {MAX_AFFINITY_SECONDS}");
         errors.push(FieldError::invalid("spec.sessionAffinityConfig.clientIP.timeoutSeconds", seconds, why));
     }
-    address(spec, errors);
+    if spec["type"] == "ExternalName" {
+        alias(spec, errors);
+    } else {
+        address(spec, errors);
+    }
     one_of(spec, "spec", "type", &["ClusterIP", "ExternalName", "LoadBalancer", "NodePort"], errors);
     node_ports(spec, errors);
     repeated_ports(spec, errors);
@@ -87,6 +91,24 @@ pub fn service(service: &Value, old: Option<&Value>, errors: &mut Vec<FieldError
     }
     from_outside(service, errors);
     one_of(spec, "spec", "internalTrafficPolicy", &["Cluster", "Local"], errors);
+    if spec["type"] != "ExternalName" && !text(spec, "externalName").is_empty() {
+        errors.push(FieldError::forbidden("spec.externalName", "piecework serves this name only when `type` is 'ExternalName'"));
+    }
+}
+
+/// A Service that is only another name for a host has no address.
+fn alias(spec: &Value, errors: &mut Vec<FieldError>) {
+    for field in ["clusterIPs", "ipFamilies", "ipFamilyPolicy"] {
+        let older = if field == "clusterIPs" { text(spec, "clusterIP") } else { "" };
+        if !(list(spec, field).is_empty() && text(spec, field).is_empty() && older.is_empty()) {
+            errors.push(FieldError::forbidden(format!("spec.{field}"), "may not be set for ExternalName services"));
+        }
+    }
+    let name = text(spec, "externalName");
+    match name.strip_suffix('.').unwrap_or(name) {
+        "" => errors.push(FieldError::required("spec.externalName", "")),
+        name => errors.extend(names::dns_subdomain(name).into_iter().map(|why| FieldError::invalid("spec.externalName", name, why))),
+    }
 }
 
 fn node_ports(spec: &Value, errors: &mut Vec<FieldError>) {
@@ -94,8 +116,9 @@ fn node_ports(spec: &Value, errors: &mut Vec<FieldError>) {
     for (index, port) in list(spec, "ports").iter().enumerate() {
         let Some(number) = node_port::number(port) else { continue };
         let path = format!("spec.ports[{index}].nodePort");
-        if spec["type"] == "ClusterIP" {
-            errors.push(FieldError::forbidden(&path, "may not be used when `type` is 'ClusterIP'"));
+        // Upstream lets an ExternalName have one. Nobody would have looked whether it is free when the type changes.
+        if let kind @ ("ClusterIP" | "ExternalName") = text(spec, "type") {
+            errors.push(FieldError::forbidden(&path, format!("may not be used when `type` is '{kind}'")));
         }
         if !seen.insert((text(port, "protocol"), number)) {
             errors.push(FieldError::duplicate(path, number));

@@ -7,7 +7,12 @@ use super::{
     placement,
     read::{entries, list, one_of, present, shaped, text},
 };
-use crate::{names, quantity::Quantity, status::FieldError};
+use crate::{
+    admission::storage_class::{OLD_CLASS, named},
+    names,
+    quantity::Quantity,
+    status::FieldError,
+};
 use piecework_json::{Value, json};
 
 const MODES: &[&str] = &["ReadOnlyMany", "ReadWriteMany", "ReadWriteOnce", "ReadWriteOncePod"];
@@ -42,6 +47,11 @@ pub fn claim(claim: &Value, old: Option<&Value>, errors: &mut Vec<FieldError>) {
 /// says).
 fn claim_update(claim: &Value, old: &Value, errors: &mut Vec<FieldError>) {
     let spec = &claim["spec"];
+    // Quotas count by the class. The old annotation may only make way for the field.
+    let old_class = |claim: &Value| claim["metadata"]["annotations"][OLD_CLASS].clone();
+    if old_class(claim) != old_class(old) && named(claim) != named(old) {
+        errors.push(FieldError::invalid(format!("metadata.annotations[{OLD_CLASS}]"), old_class(claim), IMMUTABLE));
+    }
     let mut expected = old["spec"].clone();
     for field in ["volumeName", "storageClassName"] {
         if text(&expected, field).is_empty() && (field == "volumeName" || expected[field].is_null()) {

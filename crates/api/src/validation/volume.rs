@@ -90,6 +90,7 @@ fn source(volume: &Value, path: &str, errors: &mut Vec<FieldError>) {
         "persistentVolumeClaim" if text(source, "claimName").is_empty() => {
             errors.push(FieldError::required(format!("{at}.claimName"), ""));
         }
+        "ephemeral" => claim_template(&source["volumeClaimTemplate"], &format!("{at}.volumeClaimTemplate"), errors),
         "downwardAPI" => projected::downward_api(source, &at, errors),
         "projected" => projected::all(source, &at, errors),
         _ => {}
@@ -102,6 +103,43 @@ fn source(volume: &Value, path: &str, errors: &mut Vec<FieldError>) {
             other => other,
         };
         errors.push(FieldError::forbidden(format!("{path}.{extra}"), "may not specify more than 1 volume type"));
+    }
+}
+
+fn claim_template(template: &Value, path: &str, errors: &mut Vec<FieldError>) {
+    if template.is_null() {
+        return errors.push(FieldError::required(path, ""));
+    }
+    let at = format!("{path}.metadata");
+    super::metadata::labels_and_annotations(&template["metadata"], &at, errors);
+    let is_set = |value: &Value| !(value.is_null() || *value == "" || *value == 0);
+    for (field, _) in super::read::entries(&template["metadata"]).filter(|(_, value)| is_set(value)) {
+        if !matches!(field.as_str(), "labels" | "annotations") {
+            errors.push(FieldError::forbidden(format!("{at}.{field}"), "cannot be set"));
+        }
+    }
+    let first = errors.len();
+    super::storage::claim(template, None, errors);
+    errors[first..].iter_mut().for_each(|error| error.path = format!("{path}.{}", error.path));
+}
+
+/// The claims that are made for a new Pod get their names from it.
+pub fn names_of_own_claims(pod: &Value, errors: &mut Vec<FieldError>) {
+    let volumes = || list(&pod["spec"], "volumes").iter().enumerate();
+    let mut own = BTreeSet::new();
+    for (index, volume) in volumes().filter(|(_, volume)| present(volume, "ephemeral")) {
+        let name = text(volume, "name");
+        let claim = crate::volume_binding::own_claim_name(crate::meta::name(pod), name);
+        let invalid = |why| FieldError::invalid(format!("spec.volumes[{index}].name"), name, format!("PVC name {claim:?}: {why}"));
+        errors.extend(names::dns_subdomain(&claim).into_iter().map(invalid));
+        own.insert(claim);
+    }
+    for (index, volume) in volumes() {
+        let claim = text(&volume["persistentVolumeClaim"], "claimName");
+        if own.contains(claim) {
+            let why = "must not reference a PVC that gets created for an ephemeral volume";
+            errors.push(FieldError::invalid(format!("spec.volumes[{index}].persistentVolumeClaim.claimName"), claim, why));
+        }
     }
 }
 

@@ -95,7 +95,7 @@ impl NodeIndex {
 fn read(pod: &Value) -> Option<Pod> {
     let node = pod["spec"]["nodeName"].as_str().filter(|node| !node.is_empty())?;
     let ended = piecework_api::pod::says_ended(pod);
-    let uses = if ended { BTreeSet::new() } else { references(&pod["spec"]) };
+    let uses = if ended { BTreeSet::new() } else { references(pod) };
     Some(Pod { node: node.into(), uses })
 }
 
@@ -104,7 +104,8 @@ fn list<'a>(value: &'a Value, field: &str) -> impl Iterator<Item = &'a Value> {
 }
 
 /// Everything by name in a Pod's spec.
-fn references(spec: &Value) -> BTreeSet<(Used, String)> {
+fn references(pod: &Value) -> BTreeSet<(Used, String)> {
+    let spec = &pod["spec"];
     let mut uses = BTreeSet::new();
     let mut add = |used: Used, name: &Value| {
         if let Some(name) = name.as_str().filter(|name| !name.is_empty()) {
@@ -119,6 +120,10 @@ fn references(spec: &Value) -> BTreeSet<(Used, String)> {
         add(Used::ConfigMap, &volume["configMap"]["name"]);
         add(Used::Secret, &volume["secret"]["secretName"]);
         add(Used::Claim, &volume["persistentVolumeClaim"]["claimName"]);
+        if !volume["ephemeral"].is_null() {
+            let (pod, volume) = (piecework_api::meta::name(pod), volume["name"].as_str().unwrap_or_default());
+            add(Used::Claim, &piecework_api::volume_binding::own_claim_name(pod, volume).into());
+        }
         for source in list(&volume["projected"], "sources") {
             add(Used::ConfigMap, &source["configMap"]["name"]);
             add(Used::Secret, &source["secret"]["name"]);

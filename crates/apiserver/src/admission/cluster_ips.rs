@@ -1,7 +1,7 @@
 //! The addresses of Services.
 //!
-//! In: a new Service. Out: the Service with an address of its own (unless it is headless), or 422. Never: one address for two Services:
-//! creations of Services take turns, from the choice of the address until the object is stored.
+//! In: a new Service, or one that was only a name. Out: the Service with an address of its own (unless it is headless), or 422. Never:
+//! one address for two Services: such writes take turns, from the choice of the address until the object is stored.
 
 use std::net::Ipv4Addr;
 
@@ -14,8 +14,13 @@ use piecework_json::{Value, json};
 use super::Review;
 use crate::failure::Outcome;
 
+/// Whether the Service that is written may get an address. `old`: None for a new one.
+pub(super) fn asks(old: Option<&Value>) -> bool {
+    old.is_none_or(|old| old["spec"]["type"] == "ExternalName")
+}
+
 pub(super) async fn complete(review: &Review<'_>, object: &mut Value) -> Outcome<()> {
-    if !review.is("Service") {
+    if !review.is("Service") || !asks(review.old) {
         return Ok(());
     }
     let services = super::all(review.state, "v1", "Service", None).await?;

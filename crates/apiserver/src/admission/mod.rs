@@ -1,7 +1,7 @@
 //! Rules about a write that need other objects or the writer (upstream's admission plug-ins).
 //!
 //! In: the object on its way into the store, who writes it, the object it replaces. Out: the object completed, or a refusal. Never: a rule
-//! about the object alone (that is `api::validation`); a change after validation, but for the node ports of a changed Service. One ordered
+//! about the object alone (that is `api::validation`); a change after validation, but for what a changed Service is allocated. One ordered
 //! list: `decide` (before the strategy gives its own defaults), `complete`, validation, `check`, and last `quota::charge`, inside the retry
 //! loop of the write, because what it charges is committed in the same transaction as the object. Decisions are pure functions of
 //! `piecework_api::admission`.
@@ -9,7 +9,7 @@
 pub(crate) mod certificates;
 mod cluster_ips;
 mod limit_ranges;
-pub(crate) mod node_ports;
+mod node_ports;
 mod pod_ranges;
 mod pod_security;
 mod priorities;
@@ -29,6 +29,7 @@ pub use tolerations::NodeLossTolerations;
 use piecework_api::{
     defaults,
     kinds::{self, Kind},
+    node_port,
 };
 use piecework_json::Value;
 use piecework_store::{Expect, Op};
@@ -63,9 +64,9 @@ impl Review<'_> {
     }
 }
 
-/// Key whose revision changes with every choice of an address or a node port: of two servers on one store that choose at the same time, one
-/// chooses again.
-pub(crate) const SERVICE_TURN: &str = "/turns/services";
+/// Key whose revision changes with every choice of an address, a node port or a node's network: of two servers on one store that choose at
+/// the same time, one chooses again. (Services were the first to need it, and servers of different versions must agree on it.)
+pub(crate) const TURN: &str = "/turns/services";
 
 /// Held until the object is stored, by writes that choose something that must be unique: creations from `decide` on.
 pub(crate) struct Turn<'a> {
@@ -74,14 +75,20 @@ pub(crate) struct Turn<'a> {
     _guard: MutexGuard<'a, ()>,
 }
 
-pub(crate) async fn turn<'a>(state: &'a State, kind: &Kind) -> Outcome<Option<Turn<'a>>> {
-    if !kind.group.is_empty() || kind.kind != "Service" {
+/// None for a write that takes nothing unique. `old`: None for a new object.
+pub(crate) async fn turn<'a>(state: &'a State, kind: &Kind, object: &Value, old: Option<&Value>) -> Outcome<Option<Turn<'a>>> {
+    let chooses = match kind.kind {
+        "Service" => cluster_ips::asks(old) || node_port::asks(object, old),
+        "Node" => pod_ranges::asks(object, old),
+        _ => false,
+    };
+    if !chooses {
         return Ok(None);
     }
-    let guard = state.service_turn.lock().await;
-    let (last, _) = state.store.get(SERVICE_TURN).await?;
+    let guard = state.turn.lock().await;
+    let (last, _) = state.store.get(TURN).await?;
     let expect = last.map_or(Expect::Absent, |entry| Expect::Revision(entry.mod_revision));
-    let op = Op::Put { key: SERVICE_TURN.into(), expect, value: state.identifiers.uid().into() };
+    let op = Op::Put { key: TURN.into(), expect, value: state.identifiers.uid().into() };
     Ok(Some(Turn { op, _guard: guard }))
 }
 
@@ -92,6 +99,11 @@ pub(crate) async fn decide(review: &Review<'_>, object: &mut Value) -> Outcome<(
     storage::complete(review, object).await?;
     certificates::complete(review, object);
     tolerations::complete(review, object);
+    allocate(review, object).await
+}
+
+/// With its turn: what a new object must have for itself alone, or a changed one did not need before.
+pub(crate) async fn allocate(review: &Review<'_>, object: &mut Value) -> Outcome<()> {
     cluster_ips::complete(review, object).await?;
     node_ports::complete(review, object).await
 }

@@ -6,10 +6,10 @@
 use piecework_api::{meta, node_port, status::Status};
 use piecework_json::Value;
 
-use super::{Review, Turn};
+use super::Review;
 use crate::failure::Outcome;
 
-/// On a new Service, whose creation has its turn already.
+/// On a new or changed Service, whose write has its turn already.
 pub(super) async fn complete(review: &Review<'_>, object: &mut Value) -> Outcome<()> {
     if !review.is("Service") || !node_port::asks(object, review.old) {
         return Ok(());
@@ -27,14 +27,4 @@ pub(super) async fn complete(review: &Review<'_>, object: &mut Value) -> Outcome
         return Err(Status::internal("failed to allocate a nodePort: range is full").into());
     }
     Ok(())
-}
-
-/// On a changed one, which takes a turn only if it needs a number.
-pub(crate) async fn change<'a>(review: &Review<'a>, object: &mut Value) -> Outcome<Option<Turn<'a>>> {
-    if !review.is("Service") || !node_port::asks(object, review.old) {
-        return Ok(None);
-    }
-    let turn = super::turn(review.state, review.kind).await?;
-    complete(review, object).await?;
-    Ok(turn)
 }

@@ -21,6 +21,12 @@ type Range = (bool, u128, u32);
 const CHOICE: Range = (false, 10 << 120, 8);
 const SHORTEST_CHOSEN_PREFIX: u32 = 22;
 
+/// Whether the Node gets a network by this write, which then needs a turn. A new one may have `podCIDR` alone: defaults come later.
+pub(super) fn asks(node: &Value, old: Option<&Value>) -> bool {
+    let has_one = |node: &Value| node["spec"]["podCIDR"].is_string() || !ranges(node).is_empty();
+    has_one(node) && old.is_none_or(|old| ranges(old) != ranges(node))
+}
+
 pub(super) async fn check(review: &Review<'_>, object: &Value) -> Outcome<()> {
     if !review.is("Node") {
         return Ok(());

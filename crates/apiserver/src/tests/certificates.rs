@@ -141,6 +141,23 @@ async fn everybody_may_know_the_authority() {
 }
 
 #[tokio::test]
+async fn of_nodes_that_take_one_network_at_once_one_gets_it() {
+    let server = &server().await;
+    let spec = &json!({"podCIDR": "10.4.0.0/22", "podCIDRs": ["10.4.0.0/22"]});
+    for name in ["b", "d"] {
+        server.post("/api/v1/nodes", &json!({"metadata": {"name": name}})).await.expect(201);
+    }
+    let replies = futures::future::join_all(["a", "b", "c", "d"].map(|name| async move {
+        match name {
+            "a" | "c" => server.post("/api/v1/nodes", &json!({"metadata": {"name": name}, "spec": spec})).await.code,
+            _ => server.merge(&format!("/api/v1/nodes/{name}"), &json!({"spec": spec})).await.code,
+        }
+    }));
+    let codes = replies.await;
+    assert_eq!(codes.iter().filter(|code| **code == 422).count(), 3, "{codes:?}");
+}
+
+#[tokio::test]
 async fn no_two_nodes_have_one_network() {
     let server = server().await;
     let node = |name: &str, range: &str| json!({"metadata": {"name": name}, "spec": {"podCIDR": range}});

@@ -152,3 +152,19 @@ async fn an_option_that_cannot_be_read_stops_the_deletion() {
         assert_eq!(kept["metadata"]["deletionTimestamp"], json!(null), "{field}");
     }
 }
+
+#[tokio::test]
+async fn nothing_arrives_in_a_namespace_after_its_deletion() {
+    let server = server().await;
+    for name in (0..10).map(|number| format!("n{number}")) {
+        let path = format!("/api/v1/namespaces/{name}");
+        let (inside, object) = (format!("{path}/configmaps"), configmap("a", json!({})));
+        server.post("/api/v1/namespaces", &json!({"metadata": {"name": name}})).await.expect(201);
+        // Any other change of the namespace keeps nobody out.
+        let label = json!({"metadata": {"labels": {"a": "b"}}});
+        tokio::join!(biased; server.merge(&path, &label), server.post(&inside, &object)).1.expect(201);
+        let object = configmap("b", json!({}));
+        let (deleted, created) = tokio::join!(biased; server.delete(&path, None), server.post(&inside, &object));
+        assert!(created.code == 403 || version_of(&created.expect(201)) < version_of(&deleted.expect(200)), "{}", created.text);
+    }
+}

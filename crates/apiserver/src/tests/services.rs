@@ -53,7 +53,8 @@ async fn an_address_stays_and_what_is_not_served_is_refused() {
         (json!({"type": "NodePort", "ports": [{"port": 80, "nodePort": 80}]}), "spec.ports[0].nodePort"),
         (json!({"type": "LoadBalancer", "loadBalancerSourceRanges": ["192.0.2.0/24"]}), "spec.loadBalancerSourceRanges"),
         (json!({"internalTrafficPolicy": "Near"}), "spec.internalTrafficPolicy"),
-        (json!({"type": "ExternalName", "externalName": "example.com"}), "spec.type"),
+        (json!({"type": "ExternalName"}), "spec.externalName"),
+        (json!({"type": "ExternalName", "externalName": "a", "ports": [{"port": 80, "nodePort": 22}]}), "spec.ports[0].nodePort"),
         (
             json!({"sessionAffinity": "ClientIP", "sessionAffinityConfig": {"clientIP": {"timeoutSeconds": 86_401}}}),
             "spec.sessionAffinityConfig.clientIP.timeoutSeconds",
@@ -142,4 +143,16 @@ async fn load_balancers_have_a_port_to_ask_which_nodes_serve() {
     server.post(SERVICES, &port).await.expect(201);
     let wanted = server.post(SERVICES, &service("wanted", local(json!({"healthCheckNodePort": 30_002})))).await.expect(201);
     assert_eq!(wanted["spec"]["healthCheckNodePort"], 30_002);
+}
+
+#[tokio::test]
+async fn a_service_becomes_a_name_and_gets_an_address_again() {
+    let (server, services) = (server().await, "/api/v1/namespaces/default/services");
+    server.post(services, &json!({"metadata": {"name": "db"}, "spec": {"ports": [{"port": 80}]}})).await.expect(201);
+    let change = async |spec: Value| server.merge(&format!("{services}/db"), &json!({"spec": spec})).await.expect(200)["spec"].clone();
+    let name = change(json!({"type": "ExternalName", "externalName": "db.example.com."})).await;
+    assert!(["clusterIP", "clusterIPs", "ipFamilies", "internalTrafficPolicy"].iter().all(|field| name[*field].is_null()), "{name}");
+    let again = change(json!({"type": "ClusterIP"})).await;
+    assert!(again["clusterIP"].as_str().unwrap().starts_with("10.96.") && again["clusterIPs"][0] == again["clusterIP"], "{again}");
+    assert!(again["externalName"].is_null(), "{again}");
 }

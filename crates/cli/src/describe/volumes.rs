@@ -50,6 +50,10 @@ fn source_of(kind: &str, source: &Value, out: &mut Text) {
             field("ClaimName", scalar(&source["claimName"]));
             field("ReadOnly", (source["readOnly"] == true).to_string());
         }
+        "ephemeral" => {
+            field("Type", "EphemeralVolume (an inline specification for a volume that gets created and deleted with the pod)".into());
+            field("StorageClass", scalar(&source["volumeClaimTemplate"]["spec"]["storageClassName"]));
+        }
         "downwardAPI" => {
             field("Type", "DownwardAPI (a volume populated by information about the pod)".into());
             out.raw(2, "Items:");

@@ -198,7 +198,7 @@ pub fn retry_at(at: Timestamp, failures: u32, base: i64, cap: i64) -> Timestamp 
 
 /// When a container is tried again that could not be made.
 pub fn refused_until(pod_spec: &PodSpec, container: &str, refusal: &Refusal) -> Timestamp {
-    let has_claim = || pod_spec.volumes.iter().flatten().any(|volume| volume.persistent_volume_claim.is_some());
+    let has_claim = || pod_spec.volumes.iter().flatten().any(piecework_api::volume_binding::is_claim);
     let (base, cap) = match refusal.reason {
         FAILED_MOUNT if has_claim() => (MOUNT_BACKOFF_BASE_SECONDS, CLAIM_BACKOFF_CAP_SECONDS),
         FAILED_MOUNT => (MOUNT_BACKOFF_BASE_SECONDS, MOUNT_BACKOFF_CAP_SECONDS),

@@ -6,7 +6,7 @@
 
 use std::path::PathBuf;
 
-use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, PersistentVolumeClaimVolumeSource, PodSpec, Volume};
+use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, PodSpec, Volume};
 use piecework_api::volume_binding::{self, PROVISIONER, is_for, reaches};
 
 use super::projected::Origin;
@@ -42,17 +42,12 @@ pub fn bound(claim: &PersistentVolumeClaim, volume: PersistentVolume) -> Result<
 }
 
 /// An administrator's hostPath keeps its owner, as upstream; what was made for claims, and `local` volumes, are the Pod's.
-pub(super) fn prepare(
-    spec: &PodSpec,
-    volume: &Volume,
-    source: &PersistentVolumeClaimVolumeSource,
-    from: &Origin<'_>,
-) -> Result<Prepared, Unmade> {
+pub(super) fn prepare(spec: &PodSpec, volume: &Volume, claim: &str, from: &Origin<'_>) -> Result<Prepared, Unmade> {
     let unclaimed = |why: &str| {
-        let claim = format!("{}/{}", from.pod.metadata.namespace.as_deref().unwrap_or_default(), source.claim_name);
+        let claim = format!("{}/{claim}", from.pod.metadata.namespace.as_deref().unwrap_or_default());
         Unmade::Claim { volume: volume.name.clone(), claim, why: why.to_owned() }
     };
-    let found = match from.sources.volumes.get(&source.claim_name) {
+    let found = match from.sources.volumes.get(claim) {
         Some(Ok(found)) => found,
         Some(Err(why)) => return Err(unclaimed(why)),
         None => return Err(unclaimed(NOT_BOUND)),
@@ -61,7 +56,7 @@ pub(super) fn prepare(
     if !reaches(found, &from.sources.node) {
         return Err(Unmade::Volume { step: "NodeAffinity check", volume: name, why: "no matching NodeSelectorTerms".to_owned() });
     }
-    let read_only = source.read_only == Some(true);
+    let read_only = volume.persistent_volume_claim.as_ref().is_some_and(|source| source.read_only == Some(true));
     let (preparation, path) = directory(spec, found, read_only).map_err(|error| Unmade::set_up(&name, error.0))?;
     Ok(Prepared { name, preparation, source: path, read_only })
 }

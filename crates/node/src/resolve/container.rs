@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use k8s_openapi::api::core::v1::{Container, Pod};
+use piecework_api::pod::APP_ARMOR_OF_CONTAINER;
 use piecework_images::Image;
 use piecework_runtime::{ContainerSpec, Mount, Seccomp, Security};
 
@@ -104,8 +105,11 @@ fn image_name(container: &Container, image: &Image) -> String {
 fn security(from: &Ingredients<'_>) -> Security {
     let own = from.container.security_context.as_ref();
     let capabilities = own.and_then(|own| own.capabilities.as_ref());
-    let of_pod = || from.pod.spec.as_ref()?.security_context.as_ref()?.seccomp_profile.as_ref();
-    let profile = own.and_then(|own| own.seccomp_profile.as_ref()).or_else(of_pod);
+    let of_pod = from.pod.spec.as_ref().and_then(|spec| spec.security_context.as_ref());
+    let profile = own.and_then(|own| own.seccomp_profile.as_ref()).or_else(|| of_pod?.seccomp_profile.as_ref());
+    let app_armor = own.and_then(|own| own.app_armor_profile.as_ref()).or_else(|| of_pod?.app_armor_profile.as_ref());
+    let annotated =
+        from.pod.metadata.annotations.as_ref().and_then(|all| all.get(&format!("{APP_ARMOR_OF_CONTAINER}{}", from.container.name)));
     Security {
         read_only_root: own.and_then(|own| own.read_only_root_filesystem) == Some(true),
         add_capabilities: capabilities.and_then(|list| list.add.clone()).unwrap_or_default(),
@@ -119,5 +123,8 @@ fn security(from: &Ingredients<'_>) -> Security {
             Some(("Localhost", Some(name))) => Seccomp::Localhost(from.seccomp_profiles.join(name)),
             _ => Seccomp::RuntimeDefault,
         },
+        without_app_armor: app_armor.is_some_and(|profile| profile.type_ == "Unconfined")
+            || annotated.is_some_and(|name| name == "unconfined"),
+        only_named_groups: of_pod.and_then(|of_pod| of_pod.supplemental_groups_policy.as_deref()) == Some("Strict"),
     }
 }

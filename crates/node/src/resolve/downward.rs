@@ -52,7 +52,7 @@ fn subscript<'a>(path: &'a str, prefix: &str) -> Option<&'a str> {
     path.strip_prefix(prefix)?.strip_prefix("['")?.strip_suffix("']")
 }
 
-/// A resource of a container, in units of the divisor, rounded up. An unset limit reads as the node's whole capacity.
+/// A resource of a container, in units of the divisor, rounded up. An unset limit reads as the Pod's, or the node's whole capacity.
 pub fn resource(pod: &Pod, own: &Container, facts: &NodeFacts, selector: &ResourceFieldSelector) -> Result<String, ConfigError> {
     let container = match selector.container_name.as_deref().filter(|name| !name.is_empty()) {
         Some(name) => find_container(pod, name).ok_or_else(|| ConfigError(format!("resourceFieldRef: container {name:?} not found")))?,
@@ -70,8 +70,7 @@ pub fn resource(pod: &Pod, own: &Container, facts: &NodeFacts, selector: &Resour
     let declared = container.resources.as_ref();
     let limits = declared.and_then(|resources| resources.limits.as_ref());
     let amount = match list {
-        // Zero is no limit.
-        "limits" => resources::amount(limits, name).filter(|limit| limit.nano != 0).unwrap_or(whole),
+        "limits" => pod.spec.as_ref().and_then(|spec| resources::limit_of(spec, container, name)).unwrap_or(whole),
         "requests" => resources::amount(declared.and_then(|resources| resources.requests.as_ref()), name)
             .or_else(|| resources::amount(limits, name))
             .unwrap_or_else(|| Quantity::from_value(0)),

@@ -10,7 +10,7 @@ use k8s_openapi::api::core::v1::{DownwardAPIVolumeFile, DownwardAPIVolumeSource,
 use super::ConfigError;
 use super::downward::{self, NodeFacts};
 use super::sources::Sources;
-use super::volumes::{DEFAULT_FILE_MODE, File, Taken, files, group, inside, mode_bits};
+use super::volumes::{DEFAULT_FILE_MODE, File, Taken, files, group, inside, last_of_each_path, mode_bits};
 use crate::pod::spec::all_containers;
 
 /// Mode of a token that belongs to one user, or to the Pod's group, which may read it then.
@@ -27,13 +27,13 @@ pub struct Origin<'a> {
 
 /// Files of a downwardAPI volume.
 pub fn downward_api(source: &DownwardAPIVolumeSource, from: &Origin<'_>) -> Result<Vec<File>, ConfigError> {
-    fields(source.items.as_deref().unwrap_or_default(), source.default_mode.unwrap_or(DEFAULT_FILE_MODE), from)
+    fields(source.items.as_deref().unwrap_or_default(), source.default_mode.unwrap_or(DEFAULT_FILE_MODE), from).map(last_of_each_path)
 }
 
 /// Files of a projected volume; where two sources write one path, the later one counts.
 pub fn projected(volume: &str, source: &ProjectedVolumeSource, from: &Origin<'_>) -> Result<Vec<File>, ConfigError> {
     let mode = source.default_mode.unwrap_or(DEFAULT_FILE_MODE);
-    let mut all = BTreeMap::new();
+    let mut all = Vec::new();
     for part in source.sources.iter().flatten() {
         let some = if let Some(part) = &part.config_map {
             keys("configmap", &part.name, &from.sources.config_maps, part.items.as_deref(), mode, part.optional, &from.taken)?
@@ -52,9 +52,9 @@ pub fn projected(volume: &str, source: &ProjectedVolumeSource, from: &Origin<'_>
         } else {
             return Err(ConfigError(format!("volume {volume:?} has a source that is not supported")));
         };
-        all.extend(some.into_iter().map(|file| (file.path.clone(), file)));
+        all.extend(some);
     }
-    Ok(all.into_values().collect())
+    Ok(last_of_each_path(all))
 }
 
 /// The user that all containers run as, if the Pod says so.
@@ -216,6 +216,11 @@ mod tests {
             (
                 json!({"downwardAPI": {"items": [{"path": "d/cpu", "mode": 0o600, "resourceFieldRef": {"containerName": "c", "resource": "limits.cpu"}}]}}),
                 "d/cpu=2:600",
+            ),
+            (
+                json!({"downwardAPI": {"items": [
+                    {"path": "x", "fieldRef": {"fieldPath": "metadata.labels"}}, {"path": "./x", "fieldRef": {"fieldPath": "metadata.name"}}]}}),
+                "x=p:644",
             ),
             (json!({"downwardAPI": {}}), ""),
         ];

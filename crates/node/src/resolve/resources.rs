@@ -41,23 +41,32 @@ fn limit(resources: Option<&ResourceRequirements>, name: &str) -> Option<Quantit
     amount(resources?.limits.as_ref(), name)
 }
 
-/// The class of a Pod, by what all its containers ask for.
+/// Zero is no limit.
+fn real_limit(resources: Option<&ResourceRequirements>, name: &str) -> Option<Quantity> {
+    limit(resources, name).filter(|limit| limit.nano > 0)
+}
+
+/// A container's own limit or its Pod's, whichever is less: programs look in their own cgroup to learn how much they have.
+pub fn limit_of(spec: &PodSpec, container: &Container, name: &str) -> Option<Quantity> {
+    [&container.resources, &spec.resources].into_iter().filter_map(|resources| real_limit(resources.as_ref(), name)).min()
+}
+
+/// The class of a Pod, by what it or all its containers ask for.
 pub fn quality_of_service(spec: &PodSpec) -> QualityOfService {
-    let asked = |container: &Container, name: &str| {
-        let resources = container.resources.as_ref();
-        Asked { request: resources.and_then(|resources| amount(resources.requests.as_ref(), name)), limit: limit(resources, name) }
+    let asked = |resources: Option<&ResourceRequirements>| {
+        let requests = resources.and_then(|resources| resources.requests.as_ref());
+        ["cpu", "memory"].map(|name| Asked { request: amount(requests, name), limit: limit(resources, name) })
     };
-    QualityOfService::of(all_containers(spec).flat_map(|container| ["cpu", "memory"].map(|name| asked(container, name))))
+    QualityOfService::of(asked(spec.resources.as_ref()), all_containers(spec).flat_map(|container| asked(container.resources.as_ref())))
 }
 
 /// The cgroup values of one container. `node_memory_bytes` scales the OOM score of Burstable Pods.
 pub fn container_resources(spec: &PodSpec, container: &Container, node_memory_bytes: i64) -> Result<Resources, ConfigError> {
     let resources = container.resources.as_ref();
-    let memory = limit(resources, "memory").map(|quantity| quantity.value()).filter(|bytes| *bytes > 0);
     Ok(Resources {
         cpu_shares: Some(shares(request(resources, "cpu").map_or(0, |quantity| quantity.milli()))),
-        cpu_quota_micros: limit(resources, "cpu").map(|quantity| quantity.milli()).filter(|milli| *milli > 0).map(quota),
-        memory_limit_bytes: memory,
+        cpu_quota_micros: limit_of(spec, container, "cpu").map(|quantity| quota(quantity.milli())),
+        memory_limit_bytes: limit_of(spec, container, "memory").map(|quantity| quantity.value()),
         pids_limit: None,
         oom_score_adj: Some(container_oom_score(spec, container, node_memory_bytes)),
     })
@@ -81,17 +90,16 @@ pub fn peak(spec: &PodSpec, of: impl Fn(&Container) -> Option<i64>) -> Option<i6
     Some(sum.max(peak))
 }
 
-/// The cgroup values of the whole Pod; limited only if every container is.
+/// The cgroup values of the whole Pod; limited if it says so itself, or every container does.
 pub fn pod_resources(spec: &PodSpec) -> Resources {
-    let asked = peak(spec, |container| Some(request(container.resources.as_ref(), "cpu").map_or(0, |quantity| quantity.milli())));
-    let cpu =
-        peak(spec, |container| limit(container.resources.as_ref(), "cpu").map(|quantity| quantity.milli()).filter(|milli| *milli > 0));
-    let memory =
-        peak(spec, |container| limit(container.resources.as_ref(), "memory").map(|quantity| quantity.value()).filter(|bytes| *bytes > 0));
+    let most = |name: &str, unit: fn(Quantity) -> i64| {
+        let own = real_limit(spec.resources.as_ref(), name).map(unit);
+        own.or_else(|| peak(spec, |container| real_limit(container.resources.as_ref(), name).map(unit)))
+    };
     Resources {
-        cpu_shares: Some(shares(asked.unwrap_or(0))),
-        cpu_quota_micros: cpu.map(quota),
-        memory_limit_bytes: memory,
+        cpu_shares: Some(shares(pod_requests(spec).cpu_millis)),
+        cpu_quota_micros: most("cpu", |limit| limit.milli()).map(quota),
+        memory_limit_bytes: most("memory", |limit| limit.value()),
         pids_limit: Some(POD_PIDS_LIMIT),
         oom_score_adj: None,
     }
@@ -131,8 +139,18 @@ impl Requests {
     }
 }
 
-/// The requests of the whole Pod, by the rule of `peak`.
+/// The requests of the whole Pod: its own, or else its containers'.
 pub fn pod_requests(spec: &PodSpec) -> Requests {
+    let (own, together) = (|name| request(spec.resources.as_ref(), name), container_requests(spec));
+    Requests {
+        cpu_millis: own("cpu").map_or(together.cpu_millis, |own| own.milli()),
+        memory_bytes: own("memory").map_or(together.memory_bytes, |own| own.value()),
+        ..together
+    }
+}
+
+/// By the rule of `peak`.
+fn container_requests(spec: &PodSpec) -> Requests {
     let of = |container: &Container| {
         let asked = |name: &str| request(container.resources.as_ref(), name).unwrap_or_default();
         Requests {
@@ -166,8 +184,12 @@ fn container_oom_score(spec: &PodSpec, container: &Container, node_memory: i64) 
         return LAST_OOM_SCORE;
     }
     let class = quality_of_service(spec);
+    // What the Pod asks for beyond its containers is shared among them.
+    let beyond = request(spec.resources.as_ref(), "memory").map_or(0, |own| own.value() - container_requests(spec).memory_bytes);
+    let share = beyond.max(0) / all_containers(spec).count().max(1) as i64;
     let score = |container: &Container| {
-        oom_score(class, request(container.resources.as_ref(), "memory").map_or(0, |quantity| quantity.value()), node_memory)
+        let own = request(container.resources.as_ref(), "memory").map_or(0, |quantity| quantity.value());
+        oom_score(class, own.saturating_add(share), node_memory)
     };
     let sidecar = init_role(container) == Role::Sidecar && init_containers(spec).iter().any(|known| known.name == container.name);
     let last = spec.containers.iter().map(score).min().filter(|_| sidecar);

@@ -15,6 +15,8 @@ pub struct Wanted {
     pub tokens: BTreeSet<WantedToken>,
     /// PersistentVolumeClaims, whose volumes are wanted.
     pub claims: BTreeSet<String>,
+    /// Names of `ephemeral` volumes, whose claims are the Pod's own.
+    pub own_claims: BTreeSet<String>,
 }
 
 /// A token of the Pod's account in one file of a volume.
@@ -49,6 +51,7 @@ impl Wanted {
         self.config_maps.extend(volume.config_map.iter().map(|source| source.name.clone()));
         self.secrets.extend(volume.secret.iter().filter_map(|source| source.secret_name.clone()));
         self.claims.extend(volume.persistent_volume_claim.iter().map(|source| source.claim_name.clone()));
+        self.own_claims.extend(volume.ephemeral.iter().map(|_| volume.name.clone()));
         for part in volume.projected.iter().flat_map(|source| source.sources.iter().flatten()) {
             self.config_maps.extend(part.config_map.iter().map(|source| source.name.clone()));
             self.secrets.extend(part.secret.iter().map(|source| source.name.clone()));

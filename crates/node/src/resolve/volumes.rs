@@ -202,8 +202,8 @@ fn sub_path(mount: &VolumeMount, variables: &BTreeMap<String, String>) -> Result
 }
 
 fn prepare(spec: &PodSpec, volume: &Volume, from: &Origin<'_>, places: &Places) -> Result<Prepared, Unmade> {
-    if let Some(source) = &volume.persistent_volume_claim {
-        return claims::prepare(spec, volume, source, from);
+    if let Some(claim) = piecework_api::volume_binding::claim_name(from.pod, volume) {
+        return claims::prepare(spec, volume, &claim, from);
     }
     let own = prepare_own(spec, volume, from, places);
     let (preparation, source, read_only) = own.map_err(|error| Unmade::set_up(&volume.name, error.0))?;
@@ -300,7 +300,13 @@ pub(super) fn files(
             None => return Err(ConfigError(format!("configmap references non-existent config key: {}", item.key))),
         }
     }
-    Ok(files)
+    Ok(last_of_each_path(files))
+}
+
+/// Where two items name one path, the later one counts.
+pub(super) fn last_of_each_path(files: Vec<File>) -> Vec<File> {
+    let by_path: BTreeMap<PathBuf, File> = files.into_iter().map(|file| (file.path.clone(), file)).collect();
+    by_path.into_values().collect()
 }
 
 /// A relative path without `..`, cleaned of `.`.

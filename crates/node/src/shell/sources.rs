@@ -10,6 +10,7 @@ use k8s_openapi::api::authentication::v1::{BoundObjectReference, TokenRequest, T
 use k8s_openapi::api::core::v1::{ConfigMap, Node, PersistentVolume, PersistentVolumeClaim, Pod, Secret, ServiceAccount};
 use kube::Api;
 use kube::api::PostParams;
+use piecework_api::volume_binding::{not_made_for, own_claim_name};
 use piecework_client::path::find;
 
 use super::context::Context;
@@ -43,7 +44,11 @@ pub async fn fetch(context: &Context, pod: &Pod, wanted: &Wanted) -> Result<Sour
         }
     }
     for name in &wanted.claims {
-        sources.volumes.insert(name.clone(), volume(context, namespace, name).await?);
+        sources.volumes.insert(name.clone(), volume(context, namespace, name, None).await?);
+    }
+    for name in wanted.own_claims.iter().map(|volume| own_claim_name(pod.metadata.name.as_deref().unwrap_or_default(), volume)) {
+        let found = volume(context, namespace, &name, Some(pod)).await?;
+        sources.volumes.insert(name, found);
     }
     let is_somewhere = |volume: &PersistentVolume| volume.spec.as_ref().is_some_and(|spec| spec.node_affinity.is_some());
     if sources.volumes.values().flatten().any(is_somewhere) {
@@ -60,12 +65,20 @@ pub async fn fetch(context: &Context, pod: &Pod, wanted: &Wanted) -> Result<Sour
     Ok(sources)
 }
 
-/// The volume behind a claim, or why there is none for the Pod.
-async fn volume(context: &Context, namespace: &str, claim: &str) -> Result<Result<PersistentVolume, String>, kube::Error> {
+/// The volume behind a claim, or why there is none for the Pod. `owner`: whom the claim must have been made for.
+async fn volume(
+    context: &Context,
+    namespace: &str,
+    claim: &str,
+    owner: Option<&Pod>,
+) -> Result<Result<PersistentVolume, String>, kube::Error> {
     let claims: Api<PersistentVolumeClaim> = Api::namespaced(context.client.clone(), namespace);
     let Some(found) = find(&claims, claim).await? else {
         return Ok(Err(format!("failed to fetch PVC from API server: persistentvolumeclaims {claim:?} not found")));
     };
+    if let Some(why) = owner.and_then(|pod| not_made_for(&found, pod)) {
+        return Ok(Err(why));
+    }
     // That of a claim that is not bound may be none of this node's business.
     let name = match claims::volume_name(&found) {
         Ok(name) => name,

@@ -5,6 +5,7 @@
 //! each volume: what follows is decided when the step shows. Never: I/O; a step for data (`Erase`) that the shell may take without
 //! asking the API server whether the claim is really gone, because caches of different kinds are not of one moment.
 
+pub mod ephemeral;
 mod steps;
 #[cfg(test)]
 mod tests;

@@ -107,8 +107,9 @@ fn unbound(claim: &PersistentVolumeClaim, of: ObjectRef, usage: &Usage, world: &
         return Some(reserve(claim, volume, true));
     }
     if class_name.is_empty() {
-        let says_nothing = claim.spec.as_ref().is_some_and(|spec| spec.storage_class_name.is_none());
-        if says_nothing && let Some(default) = default_class(world) {
+        if volume_binding::named_class(claim).is_none()
+            && let Some(default) = default_class(world)
+        {
             let patch = json!({"metadata": {"resourceVersion": of.resource_version}, "spec": {"storageClassName": default}});
             return Some(Step::PatchClaim { claim: of, patch });
         }

@@ -160,6 +160,11 @@ fn security(sandbox: &SandboxSpec, spec: &ContainerSpec) -> Result<wire::Contain
         Some(Err(_)) => return Err(Error::Unsupported(format!("the group of {:?} has to be a number with a CRI runtime", spec.user))),
         number => number.and_then(Result::ok),
     };
+    // Before version 2 containerd passes over the field for it without a word.
+    if security.only_named_groups {
+        return Err(Error::Unsupported("supplementalGroupsPolicy Strict needs piecework's own runtime".into()));
+    }
+    let unconfined = || wire::SecurityProfile { profile_type: wire::PROFILE_UNCONFINED, localhost_ref: String::new() };
     let number = user.parse::<i64>().ok();
     let value = |value: Option<i64>| value.map(|value| wire::Int64Value { value });
     Ok(wire::ContainerSecurity {
@@ -177,9 +182,10 @@ fn security(sandbox: &SandboxSpec, spec: &ContainerSpec) -> Result<wire::Contain
         run_as_group: value(group),
         masked_paths: paths(confinement::MASKED_PATHS),
         readonly_paths: paths(confinement::READ_ONLY_PATHS),
+        apparmor: security.without_app_armor.then(unconfined),
         seccomp: Some(match &security.seccomp {
             Seccomp::RuntimeDefault => wire::SecurityProfile::default(),
-            Seccomp::Unconfined => wire::SecurityProfile { profile_type: wire::PROFILE_UNCONFINED, localhost_ref: String::new() },
+            Seccomp::Unconfined => unconfined(),
             Seccomp::Localhost(path) => {
                 wire::SecurityProfile { profile_type: wire::PROFILE_LOCALHOST, localhost_ref: path.display().to_string() }
             }

@@ -36,6 +36,7 @@ pub struct Program {
     working_directory: String,
     user: String,
     groups: Vec<u32>,
+    merges_groups: bool,
     granted: Granted,
     no_new_privileges: bool,
     /// Installed in this order; empty: every call is allowed.
@@ -57,6 +58,7 @@ impl Program {
             working_directory: if container.working_dir.is_empty() { "/".to_owned() } else { container.working_dir.clone() },
             user: container.user.clone(),
             groups: container.supplemental_groups.clone(),
+            merges_groups: !container.security.only_named_groups,
             no_new_privileges: !container.security.privileged && !container.security.allow_privilege_escalation,
             filters: seccomp::filters(&container.security, &granted.names)?,
             rlimits: container.rlimits.clone(),
@@ -74,7 +76,7 @@ impl Program {
     fn try_execute(&self, streams: Installed, report: BorrowedFd<'_>) -> Result<std::convert::Infallible, String> {
         // SAFETY: what is still open belongs to those who have made this process, and it does not come back to them.
         unsafe { kernel::close_all_but(report) }.map_err(|error| format!("close descriptors: {error}"))?;
-        let who = user::resolve(Path::new("/"), &self.user, &self.groups).map_err(|error| error.to_string())?;
+        let who = user::resolve(Path::new("/"), &self.user, &self.groups, self.merges_groups).map_err(|error| error.to_string())?;
         rootless::check(who.uid, who.gid)?;
         let home = variable("HOME", &who.home)?;
         let environment = self.environment.with(&home);

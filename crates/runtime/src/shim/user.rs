@@ -24,14 +24,14 @@ pub struct User {
     pub home: String,
 }
 
-/// Resolves inside the root filesystem.
-pub fn resolve(root: &Path, user: &str, supplemental: &[u32]) -> Result<User, Error> {
+/// Resolves inside the root filesystem. `merges`: the groups that the image lists the user in count, too.
+pub fn resolve(root: &Path, user: &str, supplemental: &[u32], merges: bool) -> Result<User, Error> {
     let read = |path: &str| {
         inside_root::read_text(root, path, MAX_DATABASE_BYTES)
             .map(Option::unwrap_or_default)
             .map_err(|error| Error::Failed(format!("read {path} of the image: {error}")))
     };
-    resolve_in(&read("/etc/passwd")?, &read("/etc/group")?, user, supplemental).map_err(Error::Failed)
+    resolve_in(&read("/etc/passwd")?, &read("/etc/group")?, user, supplemental, merges).map_err(Error::Failed)
 }
 
 struct Entry<'a> {
@@ -62,7 +62,7 @@ fn number(given: &str) -> Result<Option<u32>, String> {
     }
 }
 
-fn resolve_in(passwd: &str, group: &str, user: &str, supplemental: &[u32]) -> Result<User, String> {
+fn resolve_in(passwd: &str, group: &str, user: &str, supplemental: &[u32], merges: bool) -> Result<User, String> {
     let (user, wanted_group) = match user.split_once(':') {
         Some((user, group)) => (user, Some(group).filter(|group| !group.is_empty())),
         None => (user, None),
@@ -85,8 +85,8 @@ fn resolve_in(passwd: &str, group: &str, user: &str, supplemental: &[u32]) -> Re
             .ok_or_else(|| format!("unable to find group {name}: no matching entries in group file"))?,
         None => entry.as_ref().map_or(0, |entry| entry.gid),
     };
-    // Membership from the image counts also where a group was chosen: Kubernetes merges (`supplementalGroupsPolicy`).
-    let mut groups: Vec<u32> = entry.as_ref().map(|entry| memberships(group, entry.name).collect()).unwrap_or_default();
+    // Membership from the image counts also where a group was chosen.
+    let mut groups: Vec<u32> = entry.as_ref().filter(|_| merges).map(|entry| memberships(group, entry.name).collect()).unwrap_or_default();
     groups.extend(supplemental);
     if !groups.contains(&gid) {
         // Explicit, so that the shim's own groups are never inherited.
@@ -141,7 +141,8 @@ mod tests {
                 Ok((uid, gid, groups, home)) => Ok(User { uid: *uid, gid: *gid, groups: groups.to_vec(), home: (*home).into() }),
                 Err(text) => Err((*text).to_owned()),
             };
-            assert_eq!(resolve_in(PASSWD, GROUP, user, supplemental), expected, "{user}");
+            assert_eq!(resolve_in(PASSWD, GROUP, user, supplemental, true), expected, "{user}");
         }
+        assert_eq!(resolve_in(PASSWD, GROUP, "app", &[5], false).map(|user| user.groups), Ok(vec![5, 1001]));
     }
 }

@@ -59,7 +59,7 @@ fn host_image(spec: &Value) -> Option<Violation> {
 }
 
 fn app_armor(metadata: &Value, spec: &Value) -> Option<Violation> {
-    const PREFIX: &str = "container.apparmor.security.beta.kubernetes.io/";
+    const PREFIX: &str = crate::pod::APP_ARMOR_OF_CONTAINER;
     let odd = |context: &Value| {
         let kind = context["appArmorProfile"]["type"].as_str();
         kind.filter(|kind| !matches!(*kind, "RuntimeDefault" | "Localhost")).map(str::to_owned)
