@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 
 use futures::{StreamExt, stream};
-use http::{Request, header};
+use http::{Method, Request, header};
 use kube::Client;
 use serde_json::{Value, json};
 
@@ -17,7 +17,7 @@ use crate::{
     variants::{Variant, Variants},
 };
 
-const REQUESTS_AT_ONCE: usize = 4;
+pub const REQUESTS_AT_ONCE: usize = 4;
 /// Lines of a failure.
 const TOLD: usize = 100;
 
@@ -29,55 +29,68 @@ pub async fn compare(upstream: &Kubernetes) {
     let (mut lines, mut requests) = (Vec::new(), 0);
     for (kind, row) in objects["kinds"].as_object().unwrap() {
         let (group, collection) = (row["group"].as_str().unwrap(), row["collection"].as_str().unwrap());
-        let variants = variants(&clients[0], &objects, kind).await;
-        assert!(variants.len() > 10, "{kind} has no fields");
+        let mut object = row["object"].clone();
+        object["metadata"] = json!({"name": "n"});
+        let mut variants = variants(&clients[0], &objects, kind, &object, &row["skipped"]).await;
+        // What only the server writes.
+        variants.retain(|variant| !variant.path.starts_with(".status"));
         requests += variants.len();
         let (clients, path) = (&clients, &format!("/{group}/{collection}?dryRun=All&fieldManager=test"));
         let compared = stream::iter(variants).map(async |variant| {
-            let (upstream, ours) = tokio::join!(create(&clients[0], path, &variant.object), create(&clients[1], path, &variant.object));
-            let value: String = variant.value.to_string().chars().take(40).collect();
-            differences(&upstream, &ours).iter().map(|line| format!("{kind}{} = {value} -> {line}", variant.path)).collect::<Vec<_>>()
+            let create = |client| send(client, Method::POST, path, &variant.object);
+            let (upstream, ours) = tokio::join!(create(&clients[0]), create(&clients[1]));
+            lines_of(kind, &variant, &upstream, &ours)
         });
         lines.extend(compared.buffered(REQUESTS_AT_ONCE).concat().await);
     }
-    let known: Vec<&str> = include_str!("differences.txt").lines().filter(|line| !line.is_empty() && !line.starts_with('#')).collect();
+    judge(requests, lines, include_str!("differences.txt"));
+}
+
+/// Fails for a difference that is not `known`, and for a known one that is gone.
+pub fn judge(requests: usize, mut lines: Vec<String>, known: &str) {
+    let known: Vec<&str> = known.lines().filter(|line| !line.is_empty() && !line.starts_with('#')).collect();
     let gone: Vec<_> = known.iter().filter(|pattern| !lines.iter().any(|line| matches(pattern, line))).collect();
     println!("{requests} objects were sent to both servers; {} differences", lines.len());
     lines.retain(|line| !known.iter().any(|pattern| matches(pattern, line)));
-    assert!(lines.is_empty(), "{} differences are not in differences.txt:\n{}", lines.len(), lines[..lines.len().min(TOLD)].join("\n"));
-    assert!(gone.is_empty(), "take out of differences.txt what differs no more: {gone:#?}");
+    assert!(lines.is_empty(), "{} differences are not known:\n{}", lines.len(), lines[..lines.len().min(TOLD)].join("\n"));
+    assert!(gone.is_empty(), "take out of the known differences what differs no more: {gone:#?}");
 }
 
-async fn variants(upstream: &Client, objects: &Value, kind: &str) -> Vec<Variant> {
-    let row = &objects["kinds"][kind];
-    let request = Request::get(format!("/openapi/v3/{}", row["group"].as_str().unwrap())).body(Vec::new()).unwrap();
+/// `object` with one field changed, in every way. `skipped`: ends of paths that are left as they are.
+pub async fn variants(upstream: &Client, objects: &Value, kind: &str, object: &Value, skipped: &Value) -> Vec<Variant> {
+    let request = Request::get(format!("/openapi/v3/{}", objects["kinds"][kind]["group"].as_str().unwrap())).body(Vec::new()).unwrap();
     let document: Value = upstream.request(request).await.unwrap();
     let schemas = document["components"]["schemas"].as_object().unwrap();
     let schema = schemas.values().find(|schema| schema["x-kubernetes-group-version-kind"][0]["kind"] == kind).unwrap();
-    let skipped = [&objects["skipped"], &row["skipped"]].into_iter().filter_map(Value::as_array).flatten().filter_map(Value::as_str);
+    let skipped = [&objects["skipped"], skipped].into_iter().filter_map(Value::as_array).flatten().filter_map(Value::as_str);
     let mut variants = Variants { schemas, valid: &objects["valid"], skipped: skipped.collect(), found: Vec::new() };
-    let mut object = row["object"].clone();
-    object["metadata"] = json!({"name": "n"});
-    variants.visit(schema, &object, "", &|object| object);
-    // What only the server writes, and what would make it another kind.
-    variants.found.retain(|variant| ![".status", ".kind", ".apiVersion"].iter().any(|field| variant.path.starts_with(field)));
+    variants.visit(schema, object, "", &|object| object);
+    // That would be another kind.
+    variants.found.retain(|variant| ![".kind", ".apiVersion"].contains(&variant.path.as_str()));
+    assert!(variants.found.len() > 10, "{kind} has no fields");
     variants.found
 }
 
-struct Answer {
-    code: u16,
-    body: Value,
+pub struct Answer {
+    pub code: u16,
+    pub body: Value,
     warnings: BTreeSet<String>,
 }
 
-async fn create(client: &Client, path: &str, object: &Value) -> Answer {
-    let request = Request::post(path).header(header::CONTENT_TYPE, "application/json").body(object.to_string().into_bytes().into());
-    let (head, body) = client.send(request.unwrap()).await.unwrap().into_parts();
+pub async fn send(client: &Client, method: Method, path: &str, object: &Value) -> Answer {
+    let request = Request::builder().method(method).uri(path).header(header::CONTENT_TYPE, "application/json");
+    let (head, body) = client.send(request.body(object.to_string().into_bytes().into()).unwrap()).await.unwrap().into_parts();
     let warnings = head.headers.get_all(header::WARNING).iter().map(|warning| warning.to_str().unwrap().to_owned()).collect();
     let mut body: Value = serde_json::from_slice(&body.collect_bytes().await.unwrap()).unwrap();
     // Who owns which field is not compared: upstream counts zeros that nobody wrote.
     body["metadata"].as_object_mut().unwrap().remove("managedFields");
     Answer { code: head.status.as_u16(), body, warnings }
+}
+
+/// A line for each difference between the answers to a variant of `what`.
+pub fn lines_of(what: &str, variant: &Variant, upstream: &Answer, ours: &Answer) -> Vec<String> {
+    let value: String = variant.value.to_string().chars().take(40).collect();
+    differences(upstream, ours).iter().map(|line| format!("{what}{} = {value} -> {line}", variant.path)).collect()
 }
 
 fn differences(upstream: &Answer, ours: &Answer) -> Vec<String> {
@@ -92,7 +105,7 @@ fn differences(upstream: &Answer, ours: &Answer) -> Vec<String> {
     let compared = |answer: &Answer| {
         let causes = answer.body["details"]["causes"].as_array().into_iter().flatten();
         let faults: BTreeSet<String> = causes.map(|cause| format!("{} {}", cause["field"], cause["reason"]).replace('"', "")).collect();
-        if answer.code == 201 { json!({"object": answer.body, "warnings": answer.warnings}) } else { json!({"faults": faults}) }
+        if answer.code < 300 { json!({"object": answer.body, "warnings": answer.warnings}) } else { json!({"faults": faults}) }
     };
     difference::between(&compared(upstream), &compared(ours))
 }

@@ -6,6 +6,7 @@
 #![allow(clippy::unwrap_used)]
 
 mod answers;
+mod changes;
 mod difference;
 #[path = "../fixture/etcd_certificates.rs"]
 mod etcd_certificates;
@@ -22,22 +23,24 @@ mod variants;
 
 use std::{path::Path, process::Command};
 
+use etcd_fixture::Etcd;
 use kubernetes::Kubernetes;
 use libtest_mimic::{Arguments, Trial};
 
 fn main() {
     let is_possible = fixture::has_kubernetes();
     let trials = [
-        trial("the same requests get the same answers", answers::compare),
-        trial("Jobs end the same with either server and either controller", job_controller::compare),
-        trial("our node agent works for upstream, in a measurement that spares clusters with nodes", measure),
+        trial("the same requests get the same answers", Kubernetes::start, answers::compare),
+        trial("the same changes get the same answers", Kubernetes::without_controllers, changes::compare),
+        trial("Jobs end the same with either server and either controller", Kubernetes::start, job_controller::compare),
+        trial("our node agent works for upstream, in a measurement that spares clusters with nodes", Kubernetes::start, measure),
     ];
     libtest_mimic::run(&Arguments::from_args(), trials.map(|trial| trial.with_ignored_flag(!is_possible)).into()).exit();
 }
 
-fn trial(name: &str, check: impl AsyncFnOnce(&Kubernetes) + Send + 'static) -> Trial {
+fn trial(name: &str, start: fn(Etcd) -> Kubernetes, check: impl AsyncFnOnce(&Kubernetes) + Send + 'static) -> Trial {
     Trial::test(name, move || {
-        let upstream = Kubernetes::start(etcd_fixture::Etcd::start(1, None));
+        let upstream = start(Etcd::start(1, None));
         tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(check(&upstream));
         Ok(())
     })
