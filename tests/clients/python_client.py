@@ -147,6 +147,11 @@ def logs():
     done = until(lambda job: job.status.succeeded == 1, batch.list_namespaced_job, NAMESPACE, field_selector="metadata.name=logs")
     assert done.status.completion_time or done.status.conditions
     assert core.read_namespaced_pod_log(pod, NAMESPACE, tail_lines=1) == "last\n"
+    settings = core.api_client.configuration
+    url = f"{settings.host.replace('https', 'wss', 1)}/api/v1/namespaces/{NAMESPACE}/pods/{pod}/log?tailLines=1"
+    for protocol, messages in [("binary.k8s.io", [b"", b"last\n"]), ("base64.binary.k8s.io", ["", "bGFzdAo="])]:
+        socket = stream.ws_client.create_websocket(settings, url, {"sec-websocket-protocol": protocol})
+        assert [socket.recv(), socket.recv()] == messages
     batch.delete_namespaced_job("logs", NAMESPACE, propagation_policy="Background")
 
 

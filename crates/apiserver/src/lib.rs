@@ -46,6 +46,7 @@ mod list_options;
 mod list_writer;
 mod log;
 mod long_running;
+mod messages;
 mod metrics;
 mod namespaces;
 mod negotiation;

@@ -1,8 +1,10 @@
 //! `pods/log` (spec/api.md 4.4).
 //!
-//! In: log options. Out: the container's bytes as text/plain. Never: a container other than the one asked for; buffering of a followed log.
+//! In: log options. Out: the container's bytes as text/plain or over a WebSocket. Never: a container other than the one asked for;
+//! buffering of a followed log.
 
 use axum::body::Body;
+use futures::StreamExt;
 use http::{HeaderValue, Response, StatusCode, header};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use piecework_api::{
@@ -10,14 +12,16 @@ use piecework_api::{
     status::{FieldError, Status},
 };
 use piecework_json::Value;
+use piecework_streaming::{negotiation::log_messages, send_bytes};
 
 use crate::{
     failure::{Failure, Outcome},
-    get, long_running,
+    get, long_running, messages,
     node_agents::node_of,
     query::Query,
     respond,
     state::Exchange,
+    streams,
 };
 
 /// Characters that stay as they are inside a path segment or query value.
@@ -32,7 +36,14 @@ struct LogOptions {
 
 pub(crate) async fn log(exchange: &Exchange, kind: &Kind, namespace: &str, name: &str) -> Outcome<Response<Body>> {
     let stream = exchange.open_stream()?;
-    Ok(long_running::while_answered(stream, of_agent(exchange, kind, namespace, name).await?))
+    let as_messages = match log_messages(&exchange.headers) {
+        Ok(agreed) => agreed.zip(exchange.upgrade.clone()),
+        Err(refusal) => return Ok(streams::refused(refusal)),
+    };
+    let answer = long_running::while_answered(stream, of_agent(exchange, kind, namespace, name).await?);
+    let Some(((head, base64), upgrade)) = as_messages else { return Ok(answer) };
+    let chunks = answer.into_body().into_data_stream().scan((), |(), chunk| std::future::ready(chunk.ok()));
+    Ok(messages::switch(exchange, head, upgrade, move |socket| send_bytes(socket, chunks, base64)))
 }
 
 async fn of_agent(exchange: &Exchange, kind: &Kind, namespace: &str, name: &str) -> Outcome<Response<Body>> {

@@ -7,10 +7,8 @@ use std::{collections::VecDeque, pin::Pin, time::Duration};
 
 use axum::body::Body;
 use bytes::Bytes;
-use futures::{Stream, StreamExt, stream};
-use http::{HeaderMap, HeaderValue, Response, StatusCode, header};
-use hyper::upgrade::OnUpgrade;
-use hyper_util::rt::TokioIo;
+use futures::{StreamExt, stream};
+use http::{HeaderValue, Response, header};
 use piecework_api::status::Status;
 use piecework_fairness::Seats;
 use piecework_store::{Batch, Change, Error as StoreError, Revision, Watch};
@@ -20,11 +18,11 @@ use tokio::time::{Interval, MissedTickBehavior, Sleep};
 use crate::{
     aside::{self, LARGE_BYTES},
     chunks::{CHUNK_BYTES, ChunkWriter, in_turn},
-    connections::Connection,
     failure::{self, Outcome},
     fairness::{Flow, SEAT_PATIENCE},
     keys, list,
     list_options::{self, ListOptions, Purpose, VersionMatch},
+    messages,
     negotiation::{self, Encoding, Shape},
     path::ResourcePath,
     render,
@@ -97,7 +95,7 @@ pub(crate) async fn watch(exchange: &Exchange, path: &ResourcePath) -> Outcome<R
             let chunks = chunks.inspect(move |_| {
                 let _kept = &stream;
             });
-            return Ok(as_messages(head, upgrade, exchange.connection.clone().unwrap_or_default(), chunks));
+            return Ok(messages::switch(exchange, head, upgrade, |socket| send_lines(socket, chunks)));
         }
         // Where a connection cannot be upgraded, plain HTTP is what is left.
         _ => {}
@@ -109,29 +107,6 @@ pub(crate) async fn watch(exchange: &Exchange, path: &ResourcePath) -> Outcome<R
     };
     response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(content_type));
     Ok(response)
-}
-
-/// `101`, then a message for each event.
-fn as_messages(
-    head: HeaderMap,
-    upgrade: OnUpgrade,
-    connection: Connection,
-    chunks: impl Stream<Item = Bytes> + Send + 'static,
-) -> Response<Body> {
-    tokio::spawn(async move {
-        match upgrade.await {
-            Ok(upgraded) => tokio::select! {
-                biased;
-                () = connection.hung_up() => {}
-                () = send_lines(TokioIo::new(upgraded), chunks) => {}
-            },
-            Err(error) => tracing::debug!(%error, "upgrading a watch"),
-        }
-    });
-    let mut response = Response::new(Body::empty());
-    *response.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
-    *response.headers_mut() = head;
-    response
 }
 
 async fn start(exchange: &Exchange, path: &ResourcePath, options: &ListOptions, writer: &mut EventWriter) -> Outcome<Start> {

@@ -20,7 +20,7 @@ pub use negotiation::{Agreed, Messages, Protocol, Purpose, Refusal, negotiate};
 pub use outcome::Outcome;
 pub use ports::{PortConnection, PortForward};
 pub use stream::{Connection, Incoming, Outgoing};
-pub use websocket::{copy_frames, send_lines};
+pub use websocket::{copy_frames, send_bytes, send_lines};
 
 /// What a connection has to be: both directions, movable into a task.
 pub trait Socket: tokio::io::AsyncRead + tokio::io::AsyncWrite + Send + Unpin + 'static {}

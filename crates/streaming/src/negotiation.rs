@@ -88,6 +88,8 @@ const WEBSOCKET_PORTS: &[Offer] = &[
     ("v4.channel.k8s.io", Protocol::WebSocketPorts(BINARY)),
     ("v4.base64.channel.k8s.io", Protocol::WebSocketPorts(BASE64)),
 ];
+/// With whether they are base64.
+const WEBSOCKET_LOGS: &[(&str, bool)] = &[("binary.k8s.io", false), ("base64.binary.k8s.io", true)];
 const SPDY_PORTS: &[Offer] = &[(SPDY_PORT_FORWARD, Protocol::SpdyPorts)];
 
 /// Agrees on a protocol, or says why not.
@@ -114,6 +116,17 @@ pub fn messages(headers: &HeaderMap) -> Result<Option<HeaderMap>, Refusal> {
         answer.insert(header::SEC_WEBSOCKET_PROTOCOL, named);
     }
     Ok(Some(answer))
+}
+
+/// The same for a log, and whether its messages are to be base64.
+pub fn log_messages(headers: &HeaderMap) -> Result<Option<(HeaderMap, bool)>, Refusal> {
+    let Some(mut answer) = messages(headers)? else { return Ok(None) };
+    if words(headers, header::SEC_WEBSOCKET_PROTOCOL).next().is_none() {
+        return Ok(Some((answer, false)));
+    }
+    let (name, base64) = choose(headers, header::SEC_WEBSOCKET_PROTOCOL, WEBSOCKET_LOGS, 400)?;
+    answer.insert(header::SEC_WEBSOCKET_PROTOCOL, HeaderValue::from_static(name));
+    Ok(Some((answer, base64)))
 }
 
 /// The head of a request for forwarded ports, over SPDY.
@@ -171,7 +184,7 @@ fn upgrade(protocol: &'static str) -> HeaderMap {
 }
 
 /// The first of the client's offers, in its order, that is known.
-fn choose(headers: &HeaderMap, name: HeaderName, known: &[Offer], code: u16) -> Result<Offer, Refusal> {
+fn choose<T: Copy>(headers: &HeaderMap, name: HeaderName, known: &[(&'static str, T)], code: u16) -> Result<(&'static str, T), Refusal> {
     let offered: Vec<&str> = words(headers, name).collect();
     offered.iter().find_map(|offer| known.iter().find(|(name, _)| name == offer).copied()).ok_or_else(|| {
         let accepted: Vec<&str> = known.iter().map(|(name, _)| *name).collect();

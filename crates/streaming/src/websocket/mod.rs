@@ -1,4 +1,4 @@
-//! WebSocket connections: channels in the first byte of each message, a tunnel for SPDY, or a watch's events as messages.
+//! WebSocket connections: channels in the first byte of each message, a tunnel for SPDY, or a watch or a log as messages.
 //!
 //! In: an upgraded socket. Out: streams of bytes. Never: the handshake (see `negotiation`); extensions.
 
@@ -8,7 +8,7 @@ mod frames;
 mod tunnel;
 
 pub(crate) use channels::serve;
-pub use events::send_lines;
+pub use events::{send_bytes, send_lines};
 pub use frames::copy_frames;
 pub(crate) use tunnel::tunnel;
 
