@@ -65,14 +65,15 @@ async fn assign(state: &State, kind: &Kind, namespace: &str, name: &str, node: &
     let (mut entry, labels) = (found?.0, labels?);
     for _ in 0..=MAX_WRITE_RETRIES {
         let Some(current) = entry else { return Err(Status::not_found(kind, name).into()) };
-        let mut pod = state.decoded.get(kind, &current)?.object.clone();
+        let stored = state.decoded.get(kind, &current)?;
+        let mut pod = stored.object.clone();
         update::check_uid(kind, name, meta::uid(binding), meta::uid(&pod))?;
         if let Some(why) = refusal(&pod) {
             return Err(Status::conflict(kind, name, &why).into());
         }
         set_node(&mut pod, node, binding, &state.time());
         let adds = ["labels", "annotations"].iter().any(|field| binding["metadata"][*field].is_object());
-        let errors = if adds { validation::bound(&pod) } else { Vec::new() };
+        let errors = if adds { validation::bound(&pod, &stored.object) } else { Vec::new() };
         if !errors.is_empty() {
             return Err(Status::invalid_of("", "Binding", name, errors).into());
         }

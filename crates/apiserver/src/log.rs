@@ -42,7 +42,7 @@ pub(crate) async fn log(exchange: &Exchange, kind: &Kind, namespace: &str, name:
     };
     let answer = long_running::while_answered(stream, of_agent(exchange, kind, namespace, name).await?);
     let Some(((head, base64), upgrade)) = as_messages else { return Ok(answer) };
-    let chunks = answer.into_body().into_data_stream().scan((), |(), chunk| std::future::ready(chunk.ok()));
+    let chunks = answer.into_body().into_data_stream().map(Result::ok);
     Ok(messages::switch(exchange, head, upgrade, move |socket| send_bytes(socket, chunks, base64)))
 }
 

@@ -1,7 +1,7 @@
 //! Keeps Endpoints and EndpointSlices of Services that have a selector, and slices for the Endpoints that people write for the others.
 //!
-//! In: changes of Services, Pods, and of the objects kept. Out: writes of Endpoints and slices. Never: touches Endpoints of a Service
-//! without a selector, or slices that somebody else keeps; decides (that is `reconcile::endpoints`).
+//! In: changes of Services, Pods, and of the objects kept. Out: writes of Endpoints and slices. Never: touches slices that somebody else
+//! keeps, or Endpoints that people wrote for a Service without a selector; decides (that is `reconcile::endpoints`).
 
 use crate::{
     Tasks,

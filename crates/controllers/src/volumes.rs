@@ -44,7 +44,7 @@ use std::{
     sync::{Arc, Mutex, PoisonError},
 };
 
-/// Index of Pods that have not ended by `namespace/claim`, with `/uid` after it for a claim that is made for the Pod.
+/// Index of Pods that have not ended by `namespace/claim`, with `/` and the Pod's UID after it for a claim that is made for the Pod.
 const BY_CLAIM: &str = "claim";
 /// The same of Pods on nodes, also the thousands of a large Job that have ended: it counts only whether there is one.
 const BY_HELD_CLAIM: &str = "held claim";

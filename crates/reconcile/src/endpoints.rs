@@ -13,10 +13,7 @@ use k8s_openapi::{
         core::v1::{EndpointAddress, EndpointPort as SubsetPort, EndpointSubset, Endpoints, ObjectReference, Pod, Service, ServicePort},
         discovery::v1::{Endpoint, EndpointConditions, EndpointPort, EndpointSlice},
     },
-    apimachinery::pkg::{
-        apis::meta::v1::{ObjectMeta, OwnerReference},
-        util::intstr::IntOrString,
-    },
+    apimachinery::pkg::{apis::meta::v1::ObjectMeta, util::intstr::IntOrString},
 };
 use piecework_api::pod::{has_ended, is_ready};
 use std::{collections::BTreeMap, net::Ipv4Addr, sync::Arc};
@@ -184,17 +181,6 @@ fn target(pod: &Pod) -> ObjectReference {
     }
 }
 
-fn owner(service: &Service) -> OwnerReference {
-    OwnerReference {
-        api_version: "v1".into(),
-        kind: "Service".into(),
-        name: service.metadata.name.clone().unwrap_or_default(),
-        uid: ownership::uid(&service.metadata).to_owned(),
-        controller: Some(true),
-        block_owner_deletion: Some(true),
-    }
-}
-
 /// At least one slice, which may be empty: it says that the Service was looked at.
 fn desired_slices(service: &Service, behind: &[Behind<'_>], present: &[Arc<EndpointSlice>]) -> Vec<EndpointSlice> {
     let mut groups: BTreeMap<Ports, Vec<Endpoint>> = BTreeMap::new();
@@ -285,7 +271,7 @@ fn slice(service: &Service, ports: &Ports, number: usize, endpoints: Vec<Endpoin
             name: Some(slice_name(service, ports, number)),
             namespace: service.metadata.namespace.clone(),
             labels: Some(labels),
-            owner_references: Some(vec![owner(service)]),
+            owner_references: Some(vec![ownership::controlled_by(service)]),
             ..ObjectMeta::default()
         },
         endpoints: Some(endpoints),

@@ -2,10 +2,25 @@
 //!
 //! In: object metadata. Out: references. Never: a look-up.
 
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
+use k8s_openapi::{
+    Metadata, Resource,
+    apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference},
+};
 
 /// Finalizer of a Job's Pods until their end is counted (spec/jobs.md 4.10).
 pub const TRACKING_FINALIZER: &str = "batch.kubernetes.io/job-tracking";
+
+/// The reference that makes this object the controller of another, and has its deletion in the foreground wait for that.
+pub fn controlled_by<K: Resource + Metadata<Ty = ObjectMeta>>(owner: &K) -> OwnerReference {
+    OwnerReference {
+        api_version: K::API_VERSION.into(),
+        kind: K::KIND.into(),
+        name: owner.metadata().name.clone().unwrap_or_default(),
+        uid: uid(owner.metadata()).to_owned(),
+        controller: Some(true),
+        block_owner_deletion: Some(true),
+    }
+}
 
 /// Which version of which object a decision was made on.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]

@@ -144,6 +144,7 @@ pub fn status_update(kind: &Kind, new: &Value, old: &Value) -> Vec<FieldError> {
         "CertificateSigningRequest" => certificate_signing_request::status_update(new, old, &mut errors),
         "PodDisruptionBudget" => disruption::status(new, &mut errors),
         "Service" => service::status(new, &mut errors),
+        "PersistentVolumeClaim" => storage::same_class(new, old, &mut errors),
         _ => {}
     }
     unique(errors)
@@ -185,8 +186,9 @@ pub fn approval_update(kind: &Kind, new: &Value, old: &Value) -> Vec<FieldError>
 }
 
 /// Rules of what a Binding adds to its Pod. `pod`: with that.
-pub fn bound(pod: &Value) -> Vec<FieldError> {
+pub fn bound(pod: &Value, old: &Value) -> Vec<FieldError> {
     let mut errors = vec![];
+    pod_annotations::update(&pod["metadata"]["annotations"], &old["metadata"]["annotations"], "metadata.annotations", &mut errors);
     metadata::labels_and_annotations(&pod["metadata"], "metadata", &mut errors);
     unique(errors)
 }

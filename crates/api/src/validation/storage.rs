@@ -47,11 +47,7 @@ pub fn claim(claim: &Value, old: Option<&Value>, errors: &mut Vec<FieldError>) {
 /// says).
 fn claim_update(claim: &Value, old: &Value, errors: &mut Vec<FieldError>) {
     let spec = &claim["spec"];
-    // Quotas count by the class. The old annotation may only make way for the field.
-    let old_class = |claim: &Value| claim["metadata"]["annotations"][OLD_CLASS].clone();
-    if old_class(claim) != old_class(old) && named(claim) != named(old) {
-        errors.push(FieldError::invalid(format!("metadata.annotations[{OLD_CLASS}]"), old_class(claim), IMMUTABLE));
-    }
+    same_class(claim, old, errors);
     let mut expected = old["spec"].clone();
     for field in ["volumeName", "storageClassName"] {
         if text(&expected, field).is_empty() && (field == "volumeName" || expected[field].is_null()) {
@@ -77,6 +73,14 @@ fn claim_update(claim: &Value, old: &Value, errors: &mut Vec<FieldError>) {
         errors.push(FieldError::forbidden("spec.resources.requests.storage", "field can not be less than status.capacity"));
     }
     same_mode(spec, &old["spec"], errors);
+}
+
+/// Quotas count by the class, so the old annotation for it may change only if the class stays.
+pub fn same_class(claim: &Value, old: &Value, errors: &mut Vec<FieldError>) {
+    let old_class = |claim: &Value| claim["metadata"]["annotations"][OLD_CLASS].clone();
+    if old_class(claim) != old_class(old) && named(claim) != named(old) {
+        errors.push(FieldError::invalid(format!("metadata.annotations[{OLD_CLASS}]"), old_class(claim), IMMUTABLE));
+    }
 }
 
 /// Upstream leaves out where the field is.

@@ -1,7 +1,7 @@
 //! Carries out a Job's plan, stage by stage, through the API.
 //!
 //! In: the Job the plan was made for, the plan. Out: writes, facts for the memory, Events after success. Never: another order, a stage
-//! after a failed one; only Pods are still created when somebody forbids to take a finalizer away.
+//! after a failed one, except that Pods are still created when somebody forbids to take a finalizer away.
 
 use super::{memory::Memory, observe, refused};
 use crate::{

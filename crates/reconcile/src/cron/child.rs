@@ -10,7 +10,7 @@ use k8s_openapi::{
         batch::v1::{CronJob, CronJobStatus, Job},
         core::v1::ObjectReference,
     },
-    apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference, Time},
+    apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time},
 };
 use piecework_api::cron::Pattern;
 
@@ -36,7 +36,7 @@ pub fn job(cron_job: &CronJob, times: &Times, planned: Timestamp) -> Job {
         name: Some(name(cron_job, times, planned)),
         labels: meta.labels,
         annotations: Some(annotations),
-        owner_references: Some(vec![owner_reference(cron_job)]),
+        owner_references: Some(vec![ownership::controlled_by(cron_job)]),
         ..ObjectMeta::default()
     };
     Job { metadata, spec: template.spec.clone(), status: None }
@@ -57,17 +57,6 @@ pub fn planned_for(cron_job: &CronJob, job: &Job) -> Option<Timestamp> {
     let planned: Timestamp = job.metadata.annotations.as_ref()?.get(SCHEDULED_TIMESTAMP)?.parse().ok()?;
     let number: i64 = job.metadata.name.as_deref()?.strip_prefix(cron_job.metadata.name.as_deref()?)?.strip_prefix('-')?.parse().ok()?;
     [1, MINUTE].iter().any(|unit| planned.as_second().div_euclid(*unit) == number).then_some(planned)
-}
-
-fn owner_reference(cron_job: &CronJob) -> OwnerReference {
-    OwnerReference {
-        api_version: "batch/v1".into(),
-        kind: "CronJob".into(),
-        name: cron_job.metadata.name.clone().unwrap_or_default(),
-        uid: ownership::uid(&cron_job.metadata).to_owned(),
-        controller: Some(true),
-        block_owner_deletion: Some(true),
-    }
 }
 
 /// Whether the CronJob controls the Job: the UID decides, not the name.

@@ -32,14 +32,7 @@ pub struct Claim<'a> {
 
 /// The reference every Pod of the Job carries.
 pub fn owner_reference(job: &Job) -> OwnerReference {
-    OwnerReference {
-        api_version: "batch/v1".into(),
-        kind: "Job".into(),
-        name: job.metadata.name.clone().unwrap_or_default(),
-        uid: ownership::uid(&job.metadata).to_owned(),
-        controller: Some(true),
-        block_owner_deletion: Some(true),
-    }
+    ownership::controlled_by(job)
 }
 
 pub fn claim<'a>(job: &Job, spec: &JobSpec, pods: &'a [Arc<Pod>], known: &Known) -> Claim<'a> {

@@ -22,24 +22,13 @@ pub fn claims(pod: &Pod) -> Vec<PersistentVolumeClaim> {
             namespace: pod.metadata.namespace.clone(),
             labels: given.labels,
             annotations: given.annotations,
-            owner_references: Some(vec![owner(pod)]),
+            // A claim stays until its Pod is gone, so the Pod must not wait for the claim.
+            owner_references: Some(vec![OwnerReference { block_owner_deletion: None, ..ownership::controlled_by(pod) }]),
             ..ObjectMeta::default()
         };
         Some(PersistentVolumeClaim { metadata, spec: Some(template.spec.clone()), status: None })
     });
     claims.collect()
-}
-
-fn owner(pod: &Pod) -> OwnerReference {
-    OwnerReference {
-        api_version: "v1".into(),
-        kind: "Pod".into(),
-        name: pod.metadata.name.clone().unwrap_or_default(),
-        uid: ownership::uid(&pod.metadata).to_owned(),
-        controller: Some(true),
-        // A claim stays until its Pod is gone, so the Pod must not wait for the claim.
-        block_owner_deletion: None,
-    }
 }
 
 #[cfg(test)]

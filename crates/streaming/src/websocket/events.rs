@@ -19,10 +19,10 @@ pub async fn send_lines(socket: impl Socket, chunks: impl Stream<Item = Bytes> +
     send(socket, messages).await;
 }
 
-/// A message for each chunk, after an empty one that tells browsers that it has begun.
-pub async fn send_bytes(socket: impl Socket, chunks: impl Stream<Item = Bytes> + Send, base64: bool) {
-    let message = move |chunk: Bytes| Some(if base64 { Message::text(STANDARD.encode(chunk)) } else { Message::Binary(chunk) });
-    send(socket, stream::iter([Bytes::new()]).chain(chunks).map(message)).await;
+/// A message for each chunk, after an empty one that tells browsers that it has begun. None: the rest is lost, so there is no proper end.
+pub async fn send_bytes(socket: impl Socket, chunks: impl Stream<Item = Option<Bytes>> + Send, base64: bool) {
+    let message = move |chunk: Bytes| if base64 { Message::text(STANDARD.encode(chunk)) } else { Message::Binary(chunk) };
+    send(socket, stream::iter([Some(Bytes::new())]).chain(chunks).map(move |chunk| chunk.map(message))).await;
 }
 
 /// Sends until the messages end, then closes; or until the client is gone. None is one that could not be made: that breaks off.
