@@ -140,7 +140,9 @@ impl Audit {
             // Taken away before its end because fewer are wanted.
             _ => Some(Counts::No),
         };
-        match counts {
+        // Somebody has taken its owner away, and no Job adopts a Pod that is being deleted (4.12).
+        let is_nobodys = owner(pod).is_none() && deleting(pod);
+        match counts.or(is_nobodys.then_some(Counts::No)) {
             Some(counts) => Ok(Some((job_uid.to_owned(), counts))),
             None => {
                 let name = text(&pod["metadata"]["name"]);
