@@ -11,6 +11,7 @@ use std::{
 
 use clap::{Args, Parser, Subcommand};
 use piecework_api::names;
+use piecework_cli::options::duration;
 
 use crate::{
     node_options::NodeOptions,
@@ -77,10 +78,10 @@ pub struct ServerOptions {
     #[arg(long, value_name = "NAME", value_parser = parse_node_name)]
     pub node_name: Option<String>,
     /// How long a node may be silent before it counts as lost; its Pods leave when their tolerations end.
-    #[arg(long, value_name = "DURATION", default_value = "50s", value_parser = parse_duration)]
+    #[arg(long, value_name = "DURATION", default_value = "50s", value_parser = duration)]
     pub node_monitor_grace_period: Duration,
     /// How often nodes are looked at although nothing happens.
-    #[arg(long, value_name = "DURATION", default_value = "5s", value_parser = parse_duration)]
+    #[arg(long, value_name = "DURATION", default_value = "5s", value_parser = duration)]
     pub node_monitor_period: Duration,
     /// Seconds that a Pod stays on a node that is not ready, unless the Pod sets its own toleration.
     #[arg(long, value_name = "SECONDS", default_value_t = 300)]
@@ -137,7 +138,7 @@ pub struct AgentOptions {
     #[arg(long, value_name = "KEY=VALUE:EFFECT", value_delimiter = ',', value_parser = crate::agent::parse_taint)]
     pub register_with_taints: Vec<k8s_openapi::api::core::v1::Taint>,
     /// How long the Node's Lease is good; it is renewed four times as often.
-    #[arg(long, value_name = "DURATION", default_value = "40s", value_parser = parse_duration)]
+    #[arg(long, value_name = "DURATION", default_value = "40s", value_parser = duration)]
     pub node_lease_duration: Duration,
     #[command(flatten)]
     pub node: NodeOptions,
@@ -184,7 +185,7 @@ pub struct TokenCreateOptions {
     #[arg(long, value_name = "FILE")]
     pub kubeconfig: Option<PathBuf>,
     /// How long the token is good; 0s: until it is deleted.
-    #[arg(long, value_name = "DURATION", default_value = "24h", value_parser = parse_duration)]
+    #[arg(long, value_name = "DURATION", default_value = "24h", value_parser = duration)]
     pub ttl: Duration,
     /// A group of who shows the token, beside system:bootstrappers; begins with system:bootstrappers: and may be repeated.
     #[arg(long = "group", value_name = "GROUP")]
@@ -213,7 +214,7 @@ pub struct KubeconfigOptions {
 #[derive(Debug, Clone, Args)]
 pub struct JobOptions {
     /// Longest delay between retries of a Job's failed Pods (the Jobs page says six minutes; current upstream uses 10m).
-    #[arg(long, value_name = "DURATION", default_value = "6m", value_parser = parse_duration)]
+    #[arg(long, value_name = "DURATION", default_value = "6m", value_parser = duration)]
     pub job_backoff_cap: Duration,
 }
 
@@ -282,12 +283,6 @@ fn parse_node_name(text: &str) -> Result<String, String> {
     }
 }
 
-/// Go's and kubectl's notation, and nothing below zero.
-pub fn parse_duration(text: &str) -> Result<Duration, String> {
-    let parsed = piecework_api::duration::parse(text).and_then(|duration| Duration::try_from(duration).ok());
-    parsed.ok_or_else(|| format!("{text:?} is not a duration: write 90s, 6m or 1h30m"))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -328,18 +323,6 @@ mod tests {
             [("10.0.0.1", true), ("::1", true), ("a.example", true), ("*.example", true), ("a b", false), ("", false), ("*", false)]
         {
             assert_eq!(parse_certificate_name(text).is_ok(), good, "{text:?}");
-        }
-    }
-
-    #[test]
-    fn durations() {
-        for (text, seconds) in
-            [("6m", 360.0), ("10m", 600.0), ("1h30m", 5400.0), ("90s", 90.0), ("250ms", 0.25), ("1.5h", 5400.0), ("0s", 0.0)]
-        {
-            assert_eq!(parse_duration(text).unwrap().as_secs_f64(), seconds, "{text}");
-        }
-        for text in ["", "6", "m", "6x", "-1s", "99999999999999999999s", "18446744073709551615h"] {
-            assert!(parse_duration(text).is_err(), "{text}");
         }
     }
 }

@@ -37,6 +37,7 @@ pub mod status;
 pub mod strategy;
 pub mod supported;
 pub mod table;
+pub mod text;
 pub mod time;
 pub mod toleration;
 pub mod validation;

@@ -13,11 +13,7 @@ pub const SUBDOMAIN_BYTES: usize = 253;
 
 /// `base` cut to 58 bytes plus five characters chosen by `random` (each index < 27). Never cuts inside a character.
 pub fn generate(base: &str, random: [u8; 5]) -> String {
-    let mut cut = base.len().min(GENERATED_BASE_BYTES);
-    while !base.is_char_boundary(cut) {
-        cut -= 1;
-    }
-    let mut name = base[..cut].to_owned();
+    let mut name = crate::text::cut(base, GENERATED_BASE_BYTES).to_owned();
     name.extend(random.iter().map(|i| SUFFIX_ALPHABET[*i as usize % SUFFIX_ALPHABET.len()] as char));
     name
 }

@@ -184,11 +184,7 @@ fn reference(target: &Target) -> Option<Value> {
 }
 
 fn cut(text: &str) -> &str {
-    let mut end = text.len().min(MAX_AUDIT_TEXT_BYTES);
-    while !text.is_char_boundary(end) {
-        end -= 1;
-    }
-    &text[..end]
+    piecework_api::text::cut(text, MAX_AUDIT_TEXT_BYTES)
 }
 
 fn microseconds(instant: Timestamp) -> String {

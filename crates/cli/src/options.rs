@@ -250,6 +250,8 @@ mod tests {
             ("5", None),
             ("5x", None),
             ("-5s", None),
+            ("99999999999999999999s", None),
+            ("18446744073709551615h", None),
         ] {
             assert_eq!(duration(text).ok().map(|d| d.as_millis()), expected, "{text}");
         }

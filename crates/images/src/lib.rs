@@ -25,6 +25,7 @@ mod tests;
 mod tries;
 mod unpack;
 
+pub use document::architecture;
 pub use empty::write_empty_layout;
 
 use content::Content;

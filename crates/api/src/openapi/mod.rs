@@ -98,11 +98,7 @@ fn build(path: &str, kinds: &[&'static Kind]) -> Document {
     Document { text, hash }
 }
 
-/// FNV-1a, 64 bits: names a version of a document; not a protection against forgery.
+/// Names a version of a document.
 fn hash(bytes: &[u8]) -> String {
-    let mut state = 0xcbf2_9ce4_8422_2325_u64;
-    for byte in bytes {
-        state = (state ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3);
-    }
-    format!("{state:016X}")
+    format!("{:016X}", crate::text::hash(bytes))
 }

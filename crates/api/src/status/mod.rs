@@ -17,11 +17,7 @@ pub const MAXIMUM_SHOWN_BYTES: usize = 512;
 
 /// A text from a request, for a message.
 pub(crate) fn shortened(text: &str) -> Cow<'_, str> {
-    if text.len() <= MAXIMUM_SHOWN_BYTES {
-        text.into()
-    } else {
-        format!("{}...", &text[..(0..=MAXIMUM_SHOWN_BYTES).rfind(|end| text.is_char_boundary(*end)).unwrap_or(0)]).into()
-    }
+    if text.len() <= MAXIMUM_SHOWN_BYTES { text.into() } else { format!("{}...", crate::text::cut(text, MAXIMUM_SHOWN_BYTES)).into() }
 }
 
 /// The body of every error and of some successes.

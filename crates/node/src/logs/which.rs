@@ -41,7 +41,7 @@ pub fn attempt(pod: &Pod, container: &str, previous: bool, files: &[u32]) -> Res
         Some("ErrImagePull") => "image can't be pulled".to_owned(),
         Some("ImagePullBackOff") => "trying and failing to pull image".to_owned(),
         Some(reason) => reason.to_owned(),
-        // The status is not written yet, or the log went with an earlier data directory.
+        // The status is not written yet, or the log went with an earlier data directory or when the disk was full.
         None if known.is_some_and(|status| status.container_id.is_some()) => {
             return Err(NoLog { code: 404, message: format!("the log of container {container:?} in pod {name:?} is not on this node") });
         }

@@ -41,7 +41,7 @@ impl Facts {
             machine_id: line("/etc/machine-id"),
             system_uuid: SYSTEM_UUIDS.into_iter().map(line).find(|id| !id.is_empty()).unwrap_or_default(),
             boot_id: line("/proc/sys/kernel/random/boot_id"),
-            architecture: architecture(std::env::consts::ARCH),
+            architecture: piecework_images::architecture(),
         }
     }
 }
@@ -68,16 +68,6 @@ fn os_image(os_release: &str) -> String {
         .map_or_else(|| "Linux".to_owned(), |name| name.trim_matches('"').to_owned())
 }
 
-fn architecture(rust: &'static str) -> &'static str {
-    match rust {
-        "x86_64" => "amd64",
-        "aarch64" => "arm64",
-        "x86" => "386",
-        "powerpc64" => "ppc64le",
-        other => other,
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -87,7 +77,6 @@ mod tests {
         assert_eq!(memory("MemFree: 1 kB\nMemTotal:       16384 kB\n"), 16_777_216);
         assert_eq!(memory(""), 0);
         assert_eq!(os_image("ID=debian\nPRETTY_NAME=\"Debian GNU/Linux 12\"\n"), "Debian GNU/Linux 12");
-        assert_eq!(architecture("x86_64"), "amd64");
     }
 
     #[test]

@@ -133,7 +133,7 @@ fn announcement(range: AddressRange) -> serde_json::Value {
 
 /// A number by which nodes begin to look in different places (FNV-1a, its bits mixed as MurmurHash does at the end).
 fn salt(name: &str) -> u64 {
-    let hash = name.bytes().fold(0xcbf2_9ce4_8422_2325, |hash, byte| (hash ^ u64::from(byte)).wrapping_mul(0x0000_0100_0000_01b3));
+    let hash = piecework_api::text::hash(name.as_bytes());
     let mixed: u64 = (hash ^ (hash >> 33)).wrapping_mul(0xff51_afd7_ed55_8ccd);
     mixed ^ (mixed >> 33)
 }

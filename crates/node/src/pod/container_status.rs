@@ -187,11 +187,8 @@ fn volume_mounts(spec: &ContainerSpec) -> Option<Vec<VolumeMountStatus>> {
 /// Cuts termination messages: all containers of a Pod share what its status has room for.
 pub fn shorten_messages(status: &mut ContainerStatus, bytes: usize) {
     for state in [&mut status.state, &mut status.last_state].into_iter().flatten() {
-        if let Some(message) = state.terminated.as_mut().and_then(|ended| ended.message.as_mut())
-            && message.len() > bytes
-        {
-            let end = (0..=bytes).rev().find(|end| message.is_char_boundary(*end)).unwrap_or(0);
-            message.truncate(end);
+        if let Some(message) = state.terminated.as_mut().and_then(|ended| ended.message.as_mut()) {
+            message.truncate(piecework_api::text::cut(message, bytes).len());
         }
     }
 }

@@ -4,14 +4,10 @@
 //! Never: allocates file descriptors that survive the exec: end of file on the report pipe is what says "it runs".
 
 use std::{
-    ffi::CString,
     fs::File,
     io::{self, Read, Write},
     mem::ManuallyDrop,
-    os::{
-        fd::{FromRawFd, OwnedFd, RawFd},
-        unix::ffi::OsStrExt,
-    },
+    os::fd::{FromRawFd, OwnedFd, RawFd},
     path::{Path, PathBuf},
 };
 
@@ -85,13 +81,7 @@ fn check(path: &Path) -> io::Result<()> {
     if path.metadata()?.is_dir() {
         return Err(io::Error::from_raw_os_error(libc::EACCES));
     }
-    let name = CString::new(path.as_os_str().as_bytes())?;
-    // SAFETY: `name` is a terminated string that outlives the call.
-    if unsafe { libc::faccessat(libc::AT_FDCWD, name.as_ptr(), libc::X_OK, libc::AT_EACCESS) } == 0 {
-        Ok(())
-    } else {
-        Err(io::Error::last_os_error())
-    }
+    Ok(nix::unistd::faccessat(None, path, nix::unistd::AccessFlags::X_OK, nix::fcntl::AtFlags::AT_EACCESS)?)
 }
 
 /// The system's text in lower case and without Rust's error number.
