@@ -188,7 +188,7 @@ pub fn approval_update(kind: &Kind, new: &Value, old: &Value) -> Vec<FieldError>
 /// Rules of what a Binding adds to its Pod. `pod`: with that.
 pub fn bound(pod: &Value, old: &Value) -> Vec<FieldError> {
     let mut errors = vec![];
-    pod_annotations::update(&pod["metadata"]["annotations"], &old["metadata"]["annotations"], "metadata.annotations", &mut errors);
+    pod_annotations::beside(pod, old, &mut errors);
     metadata::labels_and_annotations(&pod["metadata"], "metadata", &mut errors);
     unique(errors)
 }

@@ -51,6 +51,15 @@ pub fn update(new: &Value, old: &Value, path: &str, errors: &mut Vec<FieldError>
     errors.push(FieldError::forbidden(format!("{path}[{MIRROR}]"), format!("may not {what} mirror pod annotation")));
 }
 
+/// For `/status` and Bindings, which write annotations too. With a wrong one each later update would be refused, and no finalizer go.
+pub fn beside(pod: &Value, old: &Value, errors: &mut Vec<FieldError>) {
+    let (after, before) = (&pod["metadata"]["annotations"], &old["metadata"]["annotations"]);
+    if after != before {
+        rules(after, before, &pod["spec"], "metadata.annotations", errors);
+        update(after, before, "metadata.annotations", errors);
+    }
+}
+
 /// A whole number as it is written: no plus sign, no zeros in front.
 fn is_cost(text: &str) -> bool {
     let plain = text == "0" || text.starts_with('-') || text.starts_with(|first: char| ('1'..='9').contains(&first));
@@ -61,6 +70,17 @@ fn is_cost(text: &str) -> bool {
 mod tests {
     use super::*;
     use piecework_json::json;
+
+    #[test]
+    fn a_status_or_a_binding_brings_no_wrong_annotation() {
+        let pod = |profile: &str| json!({"metadata": {"annotations": {SECCOMP_OF_POD: profile}}, "spec": {}});
+        let kind = crate::kinds::by_kind("v1", "Pod").unwrap();
+        for (new, old, faults) in [("odd", "unconfined", 1), ("runtime/default", "unconfined", 0), ("odd", "odd", 0)] {
+            let of_status = super::super::status_update(kind, &pod(new), &pod(old));
+            assert_eq!(of_status.iter().filter(|error| error.path.contains(SECCOMP_OF_POD)).count(), faults, "{new}");
+            assert_eq!(super::super::bound(&pod(new), &pod(old)).len(), faults, "{new}");
+        }
+    }
 
     #[test]
     fn costs_mirrors_and_profiles() {

@@ -150,7 +150,7 @@ fn comes_back(pod_spec: &Value, name: &str, code: i64) -> bool {
 
 /// Status of a Pod: what identifies it stays, and no container of a Pod that does not restart comes back from its end.
 pub fn status(new: &Value, old: &Value, errors: &mut Vec<FieldError>) {
-    pod_annotations::update(&new["metadata"]["annotations"], &old["metadata"]["annotations"], "metadata.annotations", errors);
+    pod_annotations::beside(new, old, errors);
     let (status, before) = (&new["status"], &old["status"]);
     for (index, condition) in list(status, "conditions").iter().enumerate() {
         let kind = text(condition, "type");
