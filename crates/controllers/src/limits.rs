@@ -32,10 +32,14 @@ pub const POD_GC_REQUESTS: usize = 64;
 pub const POD_GC_NEW_PODS: usize = 4000;
 /// Requests in flight for one stage of one plan.
 pub const REQUESTS_PER_STAGE: usize = 64;
+/// Volumes that are erased at the same time. Each keeps one of the threads that everybody needs, perhaps for minutes.
+pub const ERASURES: usize = 8;
 /// First delay after a failed sync; doubles (spec/jobs.md 4.1).
 pub const RETRY_BASE: Duration = Duration::from_secs(1);
 /// Longest delay after failed syncs (spec/jobs.md 4.1).
 pub const RETRY_CAP: Duration = Duration::from_secs(60);
+/// Until an old Job of a CronJob that could not be deleted is tried again.
+pub const CRON_HISTORY_RETRY: Duration = Duration::from_secs(10);
 /// First delay after a conflict in the garbage collector and the namespace controller, whose caches only have to catch up.
 pub const CATCH_UP_BASE: Duration = Duration::from_millis(20);
 /// A node that was not heard of for so long is unknown (upstream's default).

@@ -1,6 +1,7 @@
 //! Carries out a CronJob's plan, stage by stage, through the API.
 //!
-//! In: the CronJob the plan was made for, the plan. Out: writes, Events after success. Never: another order, a stage after a failed one.
+//! In: the CronJob the plan was made for, the plan. Out: writes, Events after success. Never: another order, a stage after a failed one,
+//! unless that was `DeleteHistory`.
 
 use super::written::Written;
 use crate::{
@@ -11,7 +12,7 @@ use k8s_openapi::api::batch::v1::{CronJob, CronJobStatus, Job};
 use kube::{Api, Client, Error, api::PropagationPolicy};
 use piecework_client::{
     owner::object_reference,
-    patch::is_already_exists,
+    patch::{is_already_exists, is_transient},
     recorder::{EventNote, EventType, Recorder},
 };
 use piecework_reconcile::{
@@ -47,7 +48,8 @@ impl Applier {
         self.recorder.publish(EventNote { object, event_type, reason, message: event.message });
     }
 
-    pub async fn apply(&self, cron_job: &CronJob, plan: Plan) -> Result<(), Error> {
+    /// Out: whether old Jobs are left that should go. That is no error, whose delay would take the place of the next scheduled time.
+    pub async fn apply(&self, cron_job: &CronJob, plan: Plan) -> Result<bool, Error> {
         let namespace = cron_job.metadata.namespace.as_deref().unwrap_or_default();
         let mut run = Run {
             applier: self,
@@ -58,6 +60,7 @@ impl Applier {
         let uid = ownership::uid(&cron_job.metadata);
         let news = |event: &Event| event.reason != "MissSchedule" || self.written.is_news(uid, &event.message);
         plan.events.into_iter().filter(news).for_each(|event| run.tell(event));
+        let mut is_history_left = false;
         for stage in plan.stages {
             match stage {
                 Stage::WriteStatus { status, events } => {
@@ -69,10 +72,20 @@ impl Applier {
                         run.delete(&job).await?;
                     }
                 }
+                Stage::DeleteHistory(jobs) => {
+                    for job in jobs {
+                        let Err(error) = run.delete(&job).await else { continue };
+                        is_history_left = true;
+                        // A webhook that does not answer would take its time for each of them, before the run.
+                        if is_transient(&error) {
+                            break;
+                        }
+                    }
+                }
                 Stage::Start(start) => run.start(*start).await?,
             }
         }
-        Ok(())
+        Ok(is_history_left)
     }
 }
 

@@ -32,7 +32,7 @@ use piecework_reconcile::{
     },
     ownership,
 };
-use std::{collections::BTreeSet, sync::Arc};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 use written::Written;
 
 /// Source component of the CronJob controller's Events (spec/jobs.md 7.7).
@@ -97,7 +97,9 @@ impl Controller {
         let now = self.clock.now();
         let plan = cron::reconcile(&cron_job, &jobs, &gone, &self.settings, now);
         let requeue_at = plan.requeue_at;
-        self.applier.apply(&cron_job, plan).await?;
+        if self.applier.apply(&cron_job, plan).await? {
+            return Ok(Again::After(requeue_at.map_or(Duration::MAX, |at| until(at, now)).min(limits::CRON_HISTORY_RETRY)));
+        }
         Ok(Again::at(requeue_at, now))
     }
 

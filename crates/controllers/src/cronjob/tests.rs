@@ -65,6 +65,56 @@ fn losing_a_status(
     })
 }
 
+/// A CronJob of each minute that keeps no Jobs, and its controller a minute later.
+async fn ticking(client: &Client, policy: &str) -> (Controller, SetClock) {
+    let template = json!({"spec": {"template": {"spec": {"restartPolicy": "Never", "containers": [{"name": "c", "image": "i"}]}}}});
+    let spec = json!({"schedule": "* * * * *", "concurrencyPolicy": policy, "jobTemplate": template, "successfulJobsHistoryLimit": 0});
+    let cron_job = serde_json::from_value(json!({"metadata": {"name": "tick"}, "spec": spec})).unwrap();
+    let created = Api::<CronJob>::default_namespaced(client.clone()).create(&PostParams::default(), &cron_job).await.unwrap();
+    let begun = created.metadata.creation_timestamp.unwrap().0;
+    let clock = SetClock(Arc::new(Mutex::new(begun + SignedDuration::from_mins(1))));
+    let (written, shared): (_, Arc<dyn Clock>) = (Written::default(), Arc::new(clock.clone()));
+    let recorder = Recorder::new(client.clone(), COMPONENT, shared.clone());
+    let controller = Controller {
+        client: client.clone(),
+        cron_jobs: frozen(client).await,
+        jobs: frozen(client).await,
+        clock: shared,
+        settings: Settings { local_zone: TimeZone::UTC },
+        applier: Applier::new(client.clone(), recorder, written.clone(), Arc::default()),
+        written,
+    };
+    (controller, clock)
+}
+
+#[tokio::test]
+async fn an_old_job_that_must_stay_stops_no_run() {
+    let (router, _directory) = api_server().await;
+    let guarded = tower::service_fn(move |request: Request<kube::client::Body>| {
+        let router = router.clone();
+        async move {
+            if request.method() == Method::DELETE {
+                return Ok((StatusCode::FORBIDDEN, "a webhook says no").into_response());
+            }
+            router.oneshot(request.map(axum::body::Body::new)).await
+        }
+    });
+    let client = Client::new(guarded, "default");
+    let (mut controller, clock) = ticking(&client, "Forbid").await;
+    controller.sync("default/tick".into()).await.unwrap();
+    let jobs: Api<Job> = Api::default_namespaced(client.clone());
+    let mut first = jobs.list(&ListParams::default()).await.unwrap().items.remove(0);
+    let (now, name) = (first.metadata.creation_timestamp.clone(), first.metadata.name.clone().unwrap());
+    let conditions = ["SuccessCriteriaMet", "Complete"].map(|condition| json!({"type": condition, "status": "True"}));
+    first.status = serde_json::from_value(json!({"startTime": now, "completionTime": now, "conditions": conditions})).unwrap();
+    jobs.replace_status(&name, &PostParams::default(), &first).await.unwrap();
+    controller.jobs = frozen(&client).await;
+    *clock.0.lock().unwrap() += SignedDuration::from_mins(1);
+    let again = controller.sync("default/tick".into()).await.unwrap();
+    assert!(matches!(again, Again::After(delay) if delay <= limits::CRON_HISTORY_RETRY), "the deletion is tried again: {again:?}");
+    assert_eq!(jobs.list(&ListParams::default()).await.unwrap().items.len(), 2);
+}
+
 /// Nothing stored speaks of a Job whose entry in the status was lost, and the cache does not show it yet. The next planned time must find
 /// it all the same: found by seed 2000025 of the simulation.
 #[tokio::test]
@@ -72,24 +122,7 @@ async fn a_job_without_its_entry_in_the_status_is_not_forgotten() {
     for (policy, jobs_in_the_end) in [("Replace", 1), ("Forbid", 1), ("Allow", 2)] {
         let (router, _directory) = api_server().await;
         let client = Client::new(losing_a_status(router), "default");
-        let template = json!({"spec": {"template": {"spec": {"restartPolicy": "Never", "containers": [{"name": "c", "image": "i"}]}}}});
-        let cron_job =
-            json!({"metadata": {"name": "tick"}, "spec": {"schedule": "* * * * *", "concurrencyPolicy": policy, "jobTemplate": template}});
-        let cron_jobs: Api<CronJob> = Api::default_namespaced(client.clone());
-        let created = cron_jobs.create(&PostParams::default(), &serde_json::from_value(cron_job).unwrap()).await.unwrap();
-        let begun = created.metadata.creation_timestamp.unwrap().0;
-        let clock = SetClock(Arc::new(Mutex::new(begun + SignedDuration::from_mins(1))));
-        let (written, shared): (_, Arc<dyn Clock>) = (Written::default(), Arc::new(clock.clone()));
-        let recorder = Recorder::new(client.clone(), COMPONENT, shared.clone());
-        let controller = Controller {
-            client: client.clone(),
-            cron_jobs: frozen(&client).await,
-            jobs: frozen(&client).await,
-            clock: shared,
-            settings: Settings { local_zone: TimeZone::UTC },
-            applier: Applier::new(client.clone(), recorder, written.clone(), Arc::default()),
-            written,
-        };
+        let (controller, clock) = ticking(&client, policy).await;
         let jobs: Api<Job> = Api::default_namespaced(client.clone());
         let names = async || -> Vec<String> {
             jobs.list(&ListParams::default()).await.unwrap().items.into_iter().filter_map(|job| job.metadata.name).collect()

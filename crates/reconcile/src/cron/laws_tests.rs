@@ -57,7 +57,7 @@ impl World {
         for stage in plan.stages.clone() {
             match stage {
                 Stage::WriteStatus { status, .. } if step() => self.write(status),
-                Stage::DeleteJobs(jobs) => {
+                Stage::DeleteJobs(jobs) | Stage::DeleteHistory(jobs) => {
                     for job in jobs {
                         if step() {
                             self.jobs.remove(&job.name);

@@ -77,7 +77,7 @@ pub fn reconcile(cron_job: &CronJob, jobs: &[Arc<Job>], gone: &BTreeSet<String>,
     }
     let surplus = history::surplus(spec, &children);
     if !surplus.is_empty() {
-        plan.stages.push(Stage::DeleteJobs(surplus));
+        plan.stages.push(Stage::DeleteHistory(surplus));
     }
     if let Some((planned, job)) = start {
         if spec.concurrency_policy.as_deref() == Some("Replace")

@@ -3,7 +3,7 @@
 //! In: what was decided. Out: Events, stages in order, and when to look again, for an applier. Never: an action that depends on a later
 //! stage.
 //!
-//! The applier stops at the first stage that fails, and the next reconciliation carries on.
+//! The applier stops at the first stage that fails (but see `DeleteHistory`), and the next reconciliation carries on.
 
 use crate::ownership::ObjectRef;
 use jiff::Timestamp;
@@ -24,6 +24,9 @@ pub enum Stage {
     WriteStatus { status: CronJobStatus, events: Vec<Event> },
     /// Background DELETE with a UID precondition; a missing Job counts as done. Tells SuccessfulDelete or FailedDelete per Job.
     DeleteJobs(Vec<ObjectRef>),
+    /// The same for finished Jobs. If it fails the next stages follow all the same: one Job that must stay would stop all runs. It comes
+    /// before them because it may make room in a quota.
+    DeleteHistory(Vec<ObjectRef>),
     /// Creates the Job, then writes the status that `started` makes of this one and the created Job. Tells SuccessfulCreate or
     /// FailedCreate.
     Start(Box<Start>),

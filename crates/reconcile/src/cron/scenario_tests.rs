@@ -76,7 +76,7 @@ fn start(plan: &Plan) -> Option<&Start> {
 
 fn deleted(plan: &Plan) -> Vec<&str> {
     let jobs = plan.stages.iter().filter_map(|stage| match stage {
-        Stage::DeleteJobs(jobs) => Some(jobs),
+        Stage::DeleteJobs(jobs) | Stage::DeleteHistory(jobs) => Some(jobs),
         _ => None,
     });
     jobs.flatten().map(|job| job.name.as_str()).collect()
@@ -360,7 +360,7 @@ fn a_job_that_was_created_before_a_crash_is_taken_over() {
     assert_eq!(status.active.as_ref().unwrap()[0].name.as_ref(), Some(&name));
     // It has ended: first the status remembers it, then the history forgets it.
     let found = plan(&cron, &[made(Some(("Complete", "12:05:09")))], "12:06:00");
-    let [Stage::WriteStatus { status, .. }, Stage::DeleteJobs(_)] = &found.stages[..] else { panic!("{found:?}") };
+    let [Stage::WriteStatus { status, .. }, Stage::DeleteHistory(_)] = &found.stages[..] else { panic!("{found:?}") };
     assert_eq!((status.last_schedule_time.clone(), status.active.clone()), (Some(Time(at("12:05:00"))), None));
 }
 
