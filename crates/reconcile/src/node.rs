@@ -184,7 +184,7 @@ fn taints(node: &Node, state: State, budget: &mut Budget, now: Timestamp) -> Vec
     let ours = |taint: &Taint| {
         [NOT_READY, UNREACHABLE].contains(&taint.key.as_str()) && [NO_SCHEDULE, NO_EXECUTE].contains(&taint.effect.as_str())
     };
-    let was_given_up = taints.iter().any(moves);
+    let given_up = taints.iter().find(|taint| moves(taint)).cloned();
     taints.retain(|taint| !ours(taint) || wanted == Some(taint.key.as_str()) && !(taint.effect == NO_EXECUTE && budget.outage));
     let time = Some(Time(whole_seconds(now)));
     let closed = closed(node);
@@ -207,9 +207,9 @@ fn taints(node: &Node, state: State, budget: &mut Budget, now: Timestamp) -> Vec
     if !has(&taints, NO_SCHEDULE) {
         taints.push(taint(NO_SCHEDULE));
     }
-    // One kind in place of the other is no further loss.
-    if !has(&taints, NO_EXECUTE) && !budget.outage && (was_given_up || budget.take(now)) {
-        taints.push(taint(NO_EXECUTE));
+    // One kind in place of the other is no further loss, and tolerations do not begin again.
+    if !has(&taints, NO_EXECUTE) && !budget.outage && (given_up.is_some() || budget.take(now)) {
+        taints.push(Taint { time_added: given_up.and_then(|earlier| earlier.time_added).or_else(|| time.clone()), ..taint(NO_EXECUTE) });
     }
     taints
 }

@@ -94,6 +94,15 @@ fn states_become_conditions_and_taints() {
     }
 }
 
+/// Or a node that is silent now and then would keep its Pods for ever.
+#[test]
+fn tolerations_go_on_when_one_taint_takes_the_place_of_the_other() {
+    let before = json!([taint("unreachable", "NoSchedule", 7), taint("unreachable", "NoExecute", 7)]);
+    let plan = reconcile(&[seen(node("n", "False", before), 0, vec![]), other()], SILENCE, None, at(200));
+    let [Step::Taints { taints, .. }] = &plan.steps[..] else { panic!("{plan:?}") };
+    assert_eq!(json!(taints), json!([taint("not-ready", "NoSchedule", 200), taint("not-ready", "NoExecute", 7)]));
+}
+
 #[test]
 fn tolerations_say_when_a_pod_leaves() {
     let both = json!([taint("unreachable", "NoSchedule", 0), taint("unreachable", "NoExecute", 0)]);
