@@ -32,6 +32,10 @@ pub const BY_JOB: &str = "job";
 pub const BY_NAMESPACE: &str = "namespace";
 /// Index of Pods that have not ended by the node they are bound to.
 pub const BY_NODE: &str = "node";
+/// Index of volumes by "namespace/name" of the claim that they are set aside for, or by [`NOBODY`].
+pub const BY_CLAIM_REFERENCE: &str = "claim reference";
+/// See [`BY_CLAIM_REFERENCE`].
+pub const NOBODY: &str = "";
 /// Index of any object by the UIDs of its owners.
 pub const BY_OWNER: &str = "owner";
 
@@ -139,6 +143,12 @@ fn owner_uids(meta: &ObjectMeta) -> Vec<String> {
     meta.owner_references.iter().flatten().map(|owner| owner.uid.clone()).collect()
 }
 
+/// What the index [`BY_CLAIM_REFERENCE`] has for the volume.
+pub fn claim_reference(volume: &PersistentVolume) -> String {
+    let Some(claim) = volume.spec.as_ref().and_then(|spec| spec.claim_ref.as_ref()) else { return NOBODY.to_owned() };
+    format!("{}/{}", claim.namespace.as_deref().unwrap_or_default(), claim.name.as_deref().unwrap_or_default())
+}
+
 impl Informers {
     pub fn new(client: &Client) -> Self {
         let mut informers = Self::without_indexes(client);
@@ -153,6 +163,7 @@ impl Informers {
         pods.add_index(BY_NODE, |pod: &Pod| pod::node(pod).filter(|_| !pod::has_ended(pod)).map(str::to_owned).into_iter().collect());
         pods.add_index(BY_NAMESPACE, |pod: &Pod| pod.metadata.namespace.iter().cloned().collect());
         informers.services.informer.add_index(BY_NAMESPACE, |service: &Service| service.metadata.namespace.iter().cloned().collect());
+        informers.volumes.informer.add_index(BY_CLAIM_REFERENCE, |volume: &PersistentVolume| vec![claim_reference(volume)]);
         informers
     }
 

@@ -23,7 +23,7 @@ use piecework_api::{
         pod_resources::{self, Amounts},
         quota,
     },
-    kinds,
+    kinds::{self, Kind},
 };
 use piecework_client::{
     clock::Clock,
@@ -84,9 +84,7 @@ impl Shell {
         let mut quota = found.clone();
         let mut used = Amounts::new();
         for kind in kinds::kinds().iter().filter(|kind| quota::may_count(&found, kind)) {
-            let api: Api<DynamicObject> = Api::namespaced_with(self.client.clone(), &namespace, &registry::resource(kind));
-            let listed = api.list(&ListParams::default()).await?.items.into_iter();
-            let objects = listed.map(piecework_json::to_value).collect::<Result<Vec<Value>, _>>()?;
+            let objects = self.list(&found, &namespace, kind).await?;
             if kind.kind == "Pod" {
                 quota::write_off(&mut quota, &objects, self.clock.now());
             }
@@ -104,6 +102,19 @@ impl Shell {
             }
         }
         Ok(Again::After(limits::QUOTA_RECOUNT))
+    }
+
+    /// No more than the count reads: a namespace may have a hundred thousand finished Jobs, and their Pods.
+    async fn list(&self, quota: &Value, namespace: &str, kind: &Kind) -> Result<Vec<Value>, SyncError> {
+        let api: Api<DynamicObject> = Api::namespaced_with(self.client.clone(), namespace, &registry::resource(kind));
+        let all = ListParams::default();
+        let which = match kind.kind {
+            "Pod" if !quota::counts_ended(quota) => all.fields("status.phase!=Succeeded,status.phase!=Failed"),
+            "Pod" | "PersistentVolumeClaim" | "Service" => all,
+            // Only their number counts.
+            _ => return Ok(vec![Value::Null; api.list_metadata(&all).await?.items.len()]),
+        };
+        Ok(api.list(&which).await?.items.into_iter().map(piecework_json::to_value).collect::<Result<_, _>>()?)
     }
 }
 

@@ -33,7 +33,6 @@ use piecework_client::{
 use piecework_reconcile::ownership::{self, ObjectRef};
 use piecework_scheduler::{
     Decision, SCHEDULER_NAME,
-    pod_affinity::Namespaces,
     pods::{Placed, Pods},
     preemption, schedule,
 };
@@ -172,7 +171,7 @@ impl Shell {
             (self.told, self.untold) = Default::default();
             return limits::UNSCHEDULABLE_RETRY;
         }
-        let (namespaces, claims, budgets) = (self.namespace_labels(), self.storage.look(), self.budgets.list());
+        let (namespaces, claims, budgets) = (self.namespaces.list(), self.storage.look(&waiting), self.budgets.list());
         let decisions = schedule(&self.nodes.list(), &placed, &waiting, &namespaces, &claims, &budgets);
         let left = decisions.iter().filter(|decision| matches!(decision, Decision::Unschedulable { .. })).count();
         let decisions = self.untold.portion(
@@ -259,11 +258,6 @@ impl Shell {
         let _: Value = api.create_subresource("binding", &name, &writes::parameters(), &binding).await?;
         self.note(&pod, EventType::Normal, "Scheduled", format!("Successfully assigned {namespace}/{name} to {node}"));
         Ok(Outcome::Bound(Arc::new(Placed::on(node, pod))))
-    }
-
-    fn namespace_labels(&self) -> Namespaces {
-        let labels = |namespace: &Namespace| namespace.metadata.labels.clone().unwrap_or_default();
-        self.namespaces.list().iter().map(|namespace| (namespace.metadata.name.clone().unwrap_or_default(), labels(namespace))).collect()
     }
 
     /// Asks the victims to leave. The Pod is told first that room is promised to it: were it the other way round, somebody else could take

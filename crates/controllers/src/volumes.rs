@@ -5,13 +5,19 @@
 //! Never: a directory removed without asking the API server whether its claim is really gone and its volume as it was seen, or one outside
 //! the directory of volumes.
 
+mod concerned;
+#[cfg(test)]
+mod tests;
+
 use crate::{
     Tasks,
     informers::Informers,
+    limits,
     work::{Again, CATCH_UP, work},
     writes::{self, FIELD_MANAGER},
 };
-use futures::TryFutureExt;
+use concerned::{Concern, Concerns, Part, Storage};
+use futures::{StreamExt, TryFutureExt, stream};
 use k8s_openapi::api::{
     core::v1::{
         Node, NodeSelector, NodeSelectorRequirement, NodeSelectorTerm, ObjectReference, PersistentVolume, PersistentVolumeClaim, Pod,
@@ -63,29 +69,26 @@ pub struct HostVolumes {
 }
 
 pub(crate) fn start(informers: &mut Informers, client: &Client, clock: &Arc<dyn Clock>, host: Option<HostVolumes>, tasks: &mut Tasks) {
-    // One key: a claim may get any volume, and there are few.
-    let queue: Workqueue<()> = Workqueue::new(CATCH_UP);
-    let changed = queue.clone();
-    informers.claims.informer.add_handler(move |_: &Delta<PersistentVolumeClaim>| changed.add(()));
-    let changed = queue.clone();
-    informers.volumes.informer.add_handler(move |_: &Delta<PersistentVolume>| changed.add(()));
-    let changed = queue.clone();
-    informers.storage_classes.informer.add_handler(move |_: &Delta<StorageClass>| changed.add(()));
-    let changed = queue.clone();
-    informers.nodes.informer.add_handler(move |delta: &Delta<Node>| {
-        if !matches!(delta, Delta::Updated { .. }) {
-            changed.add(());
-        }
+    let shell = Arc::new(Shell::new(informers, client, clock, host));
+    let changed = shell.changed.clone();
+    informers.claims.informer.add_handler(move |delta: &Delta<PersistentVolumeClaim>| changed.add(Concern::of_claim(delta)));
+    let changed = shell.changed.clone();
+    informers.volumes.informer.add_handler(move |delta: &Delta<PersistentVolume>| changed.add(Concern::of_volume(delta)));
+    let changed = shell.changed.clone();
+    informers.storage_classes.informer.add_handler(move |_: &Delta<StorageClass>| changed.add([Concern::Unbound]));
+    let changed = shell.changed.clone();
+    informers.nodes.informer.add_handler(move |delta: &Delta<Node>| match delta {
+        Delta::Updated { old, new } if old.metadata.labels == new.metadata.labels => {}
+        _ => changed.add([Concern::Everything]),
     });
-    let changed = queue.clone();
+    let changed = shell.changed.clone();
     informers.pods.informer.add_handler(move |delta: &Delta<Pod>| {
         if concerns_claims(delta) {
-            changed.add(());
+            changed.add(claims::keys(delta.object()).map(Concern::Claim));
         }
     });
-    let shell = Arc::new(Shell::new(informers, client, clock, host));
     let eraser = shell.clone();
-    tasks.spawn(async move { work(eraser.erasures.clone(), "volumes to erase", |()| eraser.erase_all()).await });
+    tasks.spawn(async move { work(eraser.erasures.queue.clone(), "volumes to erase", |()| eraser.erase_all()).await });
     tasks.spawn(async move {
         shell.synced().await;
         // Once, however many tries that takes: whoever deletes it afterwards means it.
@@ -95,7 +98,7 @@ pub(crate) fn start(informers: &mut Informers, client: &Client, clock: &Arc<dyn 
         }
         tokio::join!(
             work(once, "the default storage class", |()| shell.make_class().map_ok(|()| Again::No)),
-            work(queue, "volumes", |()| shell.sync())
+            work(shell.changed.queue.clone(), "volumes", |()| shell.sync())
         );
     });
 }
@@ -103,8 +106,7 @@ pub(crate) fn start(informers: &mut Informers, client: &Client, clock: &Arc<dyn 
 /// Whether a claim may be used now that was not, or the other way round.
 fn concerns_claims(delta: &Delta<Pod>) -> bool {
     let (old, new) = delta.sides();
-    let changed = old.map(|pod| usage_of(pod)) != new.map(|pod| usage_of(pod));
-    changed && [old, new].into_iter().flatten().any(|pod| claims::names(pod).next().is_some())
+    claims::names(delta.object()).next().is_some() && old.map(|pod| usage_of(pod)) != new.map(|pod| usage_of(pod))
 }
 
 fn usage_of(pod: &Pod) -> Usage {
@@ -117,8 +119,18 @@ fn usage_of(pod: &Pod) -> Usage {
     Usage { held, wanted: true, node, waiting: pod.metadata.name.iter().filter(|_| refused).cloned().collect() }
 }
 
-fn is_erasure(step: &Step) -> bool {
-    matches!(step, Step::Erase { .. })
+/// What has to be looked at for the step to be planned again.
+fn subject(step: &Step) -> Vec<Concern> {
+    match step {
+        // It may be that a claim has chosen it.
+        Step::PatchVolume { volume, .. } => vec![Concern::Volume(volume.name.clone()), Concern::Unbound],
+        Step::VolumeStatus { volume, .. } | Step::Erase { volume, .. } | Step::Release { volume, .. } => {
+            vec![Concern::Volume(volume.name.clone())]
+        }
+        Step::PatchClaim { claim, .. } | Step::ClaimStatus { claim, .. } | Step::Provision { claim, .. } | Step::Tell { claim, .. } => {
+            vec![Concern::Claim(format!("{}/{}", claim.namespace, claim.name))]
+        }
+    }
 }
 
 fn only_on(node: &str) -> VolumeNodeAffinity {
@@ -161,15 +173,15 @@ struct Shell {
     recorder: Recorder,
     /// None: this server has no machine for volumes of its own; claims and volumes are bound, protected and released all the same.
     host: Option<HostVolumes>,
-    claims: Cache<PersistentVolumeClaim>,
-    volumes: Cache<PersistentVolume>,
+    storage: Storage,
     classes: Cache<StorageClass>,
     nodes: Cache<Node>,
     pods: Cache<Pod>,
-    /// The last Event of each claim, by uid.
+    /// The last Event of each claim, by "namespace/name".
     told: Mutex<BTreeMap<String, String>>,
-    /// There are volumes to erase. A worker of its own does it: millions of files take long, and Pods wait for what is bound and made.
-    erasures: Workqueue<()>,
+    changed: Concerns,
+    /// Volumes to erase. A worker of its own does it: millions of files take long, and Pods wait for what is bound and made.
+    erasures: Concerns,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -197,38 +209,52 @@ impl Shell {
             client: client.clone(),
             recorder: Recorder::new(client.clone(), COMPONENT, clock.clone()),
             host,
-            claims: informers.claims.cache.clone(),
-            volumes: informers.volumes.cache.clone(),
+            storage: Storage::new(informers),
             classes: informers.storage_classes.cache.clone(),
             nodes: informers.nodes.cache.clone(),
             pods: informers.pods.cache.clone(),
             told: Mutex::default(),
-            erasures: Workqueue::new(CATCH_UP),
+            changed: Concerns::new(),
+            erasures: Concerns::new(),
         }
     }
 
     async fn synced(&self) {
         self.pods.synced().await;
-        self.claims.synced().await;
-        self.volumes.synced().await;
+        self.storage.claims.synced().await;
+        self.storage.volumes.synced().await;
         self.classes.synced().await;
         self.nodes.synced().await;
     }
 
     async fn sync(&self) -> Result<Again, StepError> {
-        let (erasures, others): (Vec<Step>, Vec<Step>) = self.plan().into_iter().partition(is_erasure);
-        if !erasures.is_empty() {
-            self.erasures.add(());
+        let mut steps = Vec::new();
+        for step in self.plan(self.changed.take()) {
+            match step {
+                Step::Erase { .. } => self.erasures.add(subject(&step)),
+                step => steps.push(self.try_take(step, &self.changed)),
+            }
         }
-        self.take_all(others).await
+        // Together: each waits for a sync.
+        writes::each(steps).await.map(|()| Again::No)
     }
 
     async fn erase_all(&self) -> Result<Again, StepError> {
-        self.take_all(self.plan().into_iter().filter(is_erasure).collect()).await
+        let erasures = self.plan(self.erasures.take()).into_iter().filter(|step| matches!(step, Step::Erase { .. }));
+        let erasures: Vec<_> = erasures.map(|step| self.try_take(step, &self.erasures)).collect();
+        let outcomes: Vec<_> = stream::iter(erasures).buffer_unordered(limits::ERASURES).collect().await;
+        outcomes.into_iter().collect::<Result<(), _>>().map(|()| Again::No)
     }
 
-    fn plan(&self) -> Vec<Step> {
-        let (claims, volumes, classes, nodes) = (self.claims.list(), self.volumes.list(), self.classes.list(), self.nodes.list());
+    fn plan(&self, concerns: BTreeSet<Concern>) -> Vec<Step> {
+        for concern in &concerns {
+            if let Concern::Claim(key) = concern
+                && self.storage.claims.get(key).is_none()
+            {
+                self.told().remove(key);
+            }
+        }
+        let (Part { claims, volumes }, classes, nodes) = (self.storage.around(concerns), self.classes.list(), self.nodes.list());
         let mut usage = BTreeMap::new();
         for claim in &claims {
             let of = ObjectRef::of(&claim.metadata);
@@ -246,22 +272,21 @@ impl Shell {
             usage.insert((of.namespace, of.name), all);
         }
         let host = self.host.as_ref().map(|host| host.node.as_str());
-        let present: BTreeSet<&str> = claims.iter().map(|claim| ownership::uid(&claim.metadata)).collect();
-        self.told().retain(|uid, _| present.contains(uid.as_str()));
         volumes::reconcile(&World { claims: &claims, volumes: &volumes, classes: &classes, nodes: &nodes, host, usage: &usage })
     }
 
-    async fn take_all(&self, steps: Vec<Step>) -> Result<Again, StepError> {
-        let mut failed = None;
-        for step in steps {
-            match self.take(step).await {
-                Ok(()) => {}
-                // The cache is behind: the change that made it so brings us back.
-                Err(StepError::Request(error)) if is_conflict(&error) || is_not_found(&error) || is_already_exists(&error) => {}
-                Err(error) => failed = Some(error),
+    /// What has failed is kept in `again`.
+    async fn try_take(&self, step: Step, again: &Concerns) -> Result<(), StepError> {
+        let subject = subject(&step);
+        match self.take(step).await {
+            // The cache is behind: the change that made it so brings us back.
+            Err(StepError::Request(error)) if is_conflict(&error) || is_not_found(&error) || is_already_exists(&error) => Ok(()),
+            Err(error) => {
+                again.keep(subject);
+                Err(error)
             }
+            Ok(()) => Ok(()),
         }
-        failed.map_or(Ok(Again::No), Err)
     }
 
     fn told(&self) -> std::sync::MutexGuard<'_, BTreeMap<String, String>> {
@@ -305,10 +330,10 @@ impl Shell {
             Step::Erase { volume, path, of } => {
                 let Some(host) = &self.host else { return Ok(()) };
                 // The directory of another machine is removed when that machine's controllers work.
-                let here = self
-                    .volumes
-                    .get(&volume.name)
-                    .is_some_and(|known| known.spec.as_ref().and_then(|spec| spec.node_affinity.as_ref()) == Some(&only_on(&host.node)));
+                let here =
+                    self.storage.volumes.get(&volume.name).is_some_and(|known| {
+                        known.spec.as_ref().and_then(|spec| spec.node_affinity.as_ref()) == Some(&only_on(&host.node))
+                    });
                 if here && self.is_gone(&of).await? {
                     // Only as it was seen: others may have been erased since, and somebody may have said meanwhile that it is to be kept.
                     self.volume_status(&volume, json!({"phase": "Released"})).await?;
@@ -367,12 +392,11 @@ impl Shell {
     }
 
     fn tell(&self, claim: &ObjectRef, warning: bool, reason: &str, message: String) {
-        let text = format!("{reason}: {message}");
-        if self.told().insert(claim.uid.clone(), text.clone()).as_ref() == Some(&text) {
+        let (key, text) = (format!("{}/{}", claim.namespace, claim.name), format!("{} {reason}: {message}", claim.uid));
+        let Some(object) = self.storage.claims.get(&key) else { return };
+        if self.told().insert(key, text.clone()).as_ref() == Some(&text) {
             return;
         }
-        let key = format!("{}/{}", claim.namespace, claim.name);
-        let Some(object) = self.claims.get(&key) else { return };
         let event_type = if warning { EventType::Warning } else { EventType::Normal };
         self.recorder.publish(EventNote { object: object_reference(&*object), event_type, reason: reason.to_owned(), message });
     }
@@ -398,84 +422,5 @@ impl Shell {
             Err(error) if !is_already_exists(&error) => Err(error),
             _ => Ok(()),
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    #![allow(clippy::unwrap_used)]
-    use super::*;
-    use crate::job::applier_tests::api_server;
-    use piecework_client::clock::SystemClock;
-    use piecework_reconcile::volumes::PROVISIONED_BY;
-
-    /// Two are to be erased. Then somebody saves one of them, which the caches do not show yet.
-    #[tokio::test]
-    async fn what_is_to_be_kept_after_all_is_not_erased() {
-        let (router, _directory) = api_server().await;
-        let client = Client::new(router, "default");
-        let place = tempfile::tempdir().unwrap();
-        let at = |name: &str| place.path().join(name);
-        let api: Api<PersistentVolume> = Api::all(client.clone());
-        for name in ["kept", "erased"] {
-            std::fs::create_dir(at(name)).unwrap();
-            let spec = json!({
-                "capacity": {"storage": "1Gi"}, "accessModes": ["ReadWriteOnce"], "persistentVolumeReclaimPolicy": "Delete",
-                "hostPath": {"path": at(name)}, "nodeAffinity": only_on("n"),
-                "claimRef": {"namespace": "default", "name": "gone", "uid": "1"},
-            });
-            let volume = json!({"metadata": {"name": name, "annotations": {PROVISIONED_BY: PROVISIONER}}, "spec": spec});
-            api.create(&writes::parameters(), &serde_json::from_value(volume).unwrap()).await.unwrap();
-        }
-        let host = HostVolumes { directory: place.path().to_owned(), node: "n".into() };
-        let clock: Arc<dyn Clock> = Arc::new(SystemClock);
-        let (mut informers, mut tasks) = (Informers::new(&client), Tasks::default());
-        let shell = Shell::new(&mut informers, &client, &clock, Some(host));
-        informers.run(&mut tasks);
-        shell.synced().await;
-        // The caches stand still from now on.
-        drop(tasks);
-        let keep = Patch::Merge(json!({"spec": {"persistentVolumeReclaimPolicy": "Retain"}}));
-        patch(&api, "kept", "test", &keep).await.unwrap();
-        shell.sync().await.unwrap();
-        assert!(at("kept").exists() && at("erased").exists(), "other claims would wait for it");
-        shell.erase_all().await.unwrap();
-        assert!(at("kept").exists() && !at("erased").exists());
-        assert!(api.get_opt("erased").await.unwrap().is_none() && api.get_opt("kept").await.unwrap().is_some());
-    }
-
-    #[test]
-    fn only_what_is_in_the_directory_of_volumes_is_removed() {
-        let place = tempfile::tempdir().unwrap();
-        let at = |name: &str| place.path().join(name);
-        std::fs::create_dir_all(at("new/volumes/pvc-1")).unwrap();
-        std::os::unix::fs::symlink(at("new"), at("old")).unwrap();
-        // The data directory was moved from `old` to `new`.
-        for (path, wanted) in [
-            ("new/volumes/pvc-1", true),
-            ("old/volumes/pvc-1", true),
-            ("new/volumes/gone", true),
-            ("new/volumes", false),
-            ("new/volumes/..", false),
-            ("new/volumes/pvc-1/below", false),
-            ("never/volumes/pvc-1", false),
-        ] {
-            assert_eq!(is_in(&at("new/volumes"), &at(path)), wanted, "{path}");
-        }
-    }
-
-    #[test]
-    fn the_end_of_a_pod_concerns_its_claims_and_so_does_its_removal() {
-        let pod = |phase: &str, volumes: Value| -> Arc<Pod> {
-            let spec = json!({"nodeName": "n", "containers": [], "volumes": volumes});
-            Arc::new(serde_json::from_value(json!({"spec": spec, "status": {"phase": phase}})).unwrap())
-        };
-        let claims = || json!([{"name": "v", "persistentVolumeClaim": {"claimName": "c"}}]);
-        let (running, over, other) = (pod("Running", claims()), pod("Succeeded", claims()), pod("Running", json!([])));
-        assert!(concerns_claims(&Delta::Updated { old: running.clone(), new: over.clone() }));
-        assert!(concerns_claims(&Delta::Deleted(running.clone())) && concerns_claims(&Delta::Added(running.clone())));
-        assert!(concerns_claims(&Delta::Deleted(over.clone())) && usage_of(&over).held && !usage_of(&over).wanted);
-        assert!(!concerns_claims(&Delta::Updated { old: running.clone(), new: running }));
-        assert!(!concerns_claims(&Delta::Updated { old: other, new: pod("Succeeded", json!([])) }));
     }
 }

@@ -15,6 +15,7 @@ use k8s_openapi::{
     },
     apimachinery::pkg::{apis::meta::v1::ObjectMeta, util::intstr::IntOrString},
 };
+use piecework_api::names::SUFFIX_ALPHABET;
 use piecework_api::pod::{has_ended, is_ready};
 use std::{collections::BTreeMap, net::Ipv4Addr, sync::Arc};
 
@@ -292,13 +293,11 @@ fn slice(service: &Service, ports: &Ports, number: usize, endpoints: Vec<Endpoin
 /// Five characters that tell the slices of one Service apart (FNV-1a in the alphabet of generated names). The UID makes those of a namesake
 /// others.
 fn suffix(uid: &str, ports: &Ports, number: usize) -> String {
-    const ALPHABET: &[u8] = b"bcdfghjklmnpqrstvwxz2456789";
-    let text = format!("{uid}/{ports:?}/{number}");
-    let mut hash = text.bytes().fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3));
+    let mut hash = piecework_api::text::hash(format!("{uid}/{ports:?}/{number}").as_bytes());
     let mut result = String::new();
     for _ in 0..5 {
-        let length = ALPHABET.len() as u64;
-        result.push(char::from(ALPHABET[usize::try_from(hash % length).unwrap_or(0)]));
+        let length = SUFFIX_ALPHABET.len() as u64;
+        result.push(char::from(SUFFIX_ALPHABET[usize::try_from(hash % length).unwrap_or(0)]));
         hash /= length;
     }
     result

@@ -100,13 +100,15 @@ fn orphan(object: &ObjectMeta, dependents: &[&ObjectMeta]) -> Vec<Step> {
     steps
 }
 
+/// Whether a deletion of the owner in the foreground waits for this one.
+pub fn blocks(dependent: &ObjectMeta, owner: &ObjectMeta) -> bool {
+    let mut references = dependent.owner_references.iter().flatten();
+    references.any(|reference| reference.uid == ownership::uid(owner) && reference.block_owner_deletion == Some(true))
+}
+
 /// The finalizer goes when no dependent that blocks is left; the dependents delete themselves (their owner is `Waiting`).
 fn finish_foreground(object: &ObjectMeta, dependents: &[&ObjectMeta]) -> Vec<Step> {
-    let uid = ownership::uid(object);
-    let blocks = |dependent: &&ObjectMeta| {
-        dependent.owner_references.iter().flatten().any(|reference| reference.uid == uid && reference.block_owner_deletion == Some(true))
-    };
-    if dependents.iter().any(blocks) {
+    if dependents.iter().any(|dependent| blocks(dependent, object)) {
         return Vec::new();
     }
     vec![Step { dependent: None, action: Action::RemoveFinalizer { object: ObjectRef::of(object), finalizer: FOREGROUND_FINALIZER } }]

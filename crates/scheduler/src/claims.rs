@@ -54,6 +54,11 @@ pub fn names(pod: &Pod) -> impl Iterator<Item = String> {
     with_volumes(pod).map(|(name, _)| name)
 }
 
+/// The same as "namespace/name".
+pub fn keys(pod: &Pod) -> impl Iterator<Item = String> {
+    names(pod).map(|name| format!("{}/{name}", pod.metadata.namespace.as_deref().unwrap_or_default()))
+}
+
 fn with_volumes(pod: &Pod) -> impl Iterator<Item = (String, &Volume)> {
     let volumes = pod.spec.as_ref().and_then(|spec| spec.volumes.as_deref()).unwrap_or_default();
     volumes.iter().filter_map(move |volume| Some((claim_name(pod, volume)?, volume)))

@@ -86,8 +86,7 @@ fn pods_wait_for_their_storage() {
     ];
     for (claim, name, occupied, nodes, wanted) in cases {
         let there = if occupied { vec![pod("first", "c", json!("a"))] } else { vec![] };
-        let decisions =
-            schedule(nodes, &crate::tests::placed(&there), &[pod("p", name, Value::Null)], &Default::default(), &world(claim.clone()), &[]);
+        let decisions = schedule(nodes, &crate::tests::placed(&there), &[pod("p", name, Value::Null)], &[], &world(claim.clone()), &[]);
         let got = match decisions.first() {
             Some(Decision::Bind { node, .. }) => node.clone(),
             Some(Decision::Select { node, .. }) => format!("{node}, which the claim is to learn"),
@@ -108,7 +107,7 @@ fn a_pod_keeps_its_room_while_its_volume_is_made() {
     let behind =
         Arc::new(serde_json::from_value(json!({"metadata": {"name": "z", "namespace": "n"}, "spec": {"containers": []}})).unwrap());
     let pending = [behind, pod("p", "c", Value::Null), pod("q", "c", Value::Null)];
-    let decisions = schedule(&[node], &[], &pending, &Default::default(), &claims, &[]);
+    let decisions = schedule(&[node], &[], &pending, &[], &claims, &[]);
     // Only as far as there is room.
     assert!(decisions.iter().all(|decision| matches!(decision, Decision::Unschedulable { .. })), "{decisions:?}");
     assert_eq!(decisions.iter().filter_map(|decision| decision.pod().metadata.name.as_deref()).collect::<Vec<_>>(), ["q", "z"]);
@@ -156,7 +155,7 @@ fn the_node_of_a_pod_has_a_volume_for_it() {
             names.split(' ').map(|name| json!({"name": name, "persistentVolumeClaim": {"claimName": name}})).collect();
         let spec = json!({"containers": [], "volumes": volumes, "nodeSelector": selector});
         let pod = Arc::new(serde_json::from_value(json!({"metadata": {"name": "p", "namespace": "n"}, "spec": spec})).unwrap());
-        let got = match schedule(&[node("a"), node("b")], &[], &[pod], &Default::default(), &storage, &[]).remove(0) {
+        let got = match schedule(&[node("a"), node("b")], &[], &[pod], &[], &storage, &[]).remove(0) {
             Decision::Select { node, claims, .. } => {
                 let names: Vec<String> = claims.iter().filter_map(|(claim, _)| claim.metadata.name.clone()).collect();
                 format!("{node} for {}", names.join(","))
@@ -234,7 +233,7 @@ fn each_claim_of_a_pod_gets_a_volume_of_its_own() {
     let claims = vec![claim("b", disk(&["ReadWriteOnce"]), json!({})), claim("a", disk(&["ReadWriteMany"]), json!({}))];
     let storage = Claims::new(claims, volumes, &classes(), None);
     for order in [["a", "b"], ["b", "a"]] {
-        let decisions = schedule(&nodes(&["one"]), &[], &[user("p", &order, json!({}))], &Default::default(), &storage, &[]);
+        let decisions = schedule(&nodes(&["one"]), &[], &[user("p", &order, json!({}))], &[], &storage, &[]);
         assert_eq!(told(&decisions), ["p on one: a=x b=y"], "{order:?}");
     }
 }
@@ -246,7 +245,7 @@ fn pods_of_one_round_do_not_get_the_same_volume() {
     let claims = ["a", "b", "c", "d"].map(|name| claim(name, disk(&["ReadWriteOnce"]), json!({}))).to_vec();
     let storage = Claims::new(claims, volumes, &classes(), None);
     let pods = [user("p", &["a", "b"], json!({})), user("q", &["c", "d"], json!({}))];
-    let decisions = |names: &[&str]| told(&schedule(&nodes(names), &[], &pods, &Default::default(), &storage, &[]));
+    let decisions = |names: &[&str]| told(&schedule(&nodes(names), &[], &pods, &[], &storage, &[]));
     assert_eq!(decisions(&["one", "two"]), ["p on one: a=1 b=2", "q on two: c=4 d=5"]);
     assert_eq!(decisions(&["one"]), ["p on one: a=1 b=2".to_owned(), format!("0/1 nodes are available: 1 {NOT_FOUND}.")]);
 }
@@ -257,7 +256,7 @@ fn pods_that_share_a_claim_wait_for_one_choice() {
     let volumes = ["1", "2"].map(|name| volume(name, DISK, &["ReadWriteOnce"], "one")).to_vec();
     let storage = Claims::new(vec![claim("a", disk(&["ReadWriteOnce"]), json!({}))], volumes, &classes(), None);
     let pods = ["p", "q", "r"].map(|name| user(name, &["a"], json!({})));
-    assert_eq!(told(&schedule(&nodes(&["one"]), &[], &pods, &Default::default(), &storage, &[])), ["p on one: a=1"]);
+    assert_eq!(told(&schedule(&nodes(&["one"]), &[], &pods, &[], &storage, &[])), ["p on one: a=1"]);
 }
 
 #[test]
@@ -272,14 +271,14 @@ fn directories_of_the_server_are_on_its_machine() {
     ];
     for (host, expected) in rows {
         let storage = Claims::new(claims.clone(), volumes.clone(), &classes(), host);
-        let decisions = schedule(&nodes(&["one", "srv"]), &[], &[user("p", &["l", "s"], json!({}))], &Default::default(), &storage, &[]);
+        let decisions = schedule(&nodes(&["one", "srv"]), &[], &[user("p", &["l", "s"], json!({}))], &[], &storage, &[]);
         assert_eq!(told(&decisions), [expected], "{host:?}");
     }
     // Nobody leaves a node where the volume cannot be.
     let storage = Claims::new(claims, volumes, &classes(), Some("srv"));
     let there: Vec<Arc<Pod>> = (0..9).map(|number| pod(&format!("old-{number}"), "none", json!("one"))).collect();
     let important = user("p", &["l"], json!({"priority": 5, "nodeSelector": {"name": "one"}}));
-    let decisions = schedule(&nodes(&["one", "srv"]), &crate::tests::placed(&there), &[important], &Default::default(), &storage, &[]);
+    let decisions = schedule(&nodes(&["one", "srv"]), &crate::tests::placed(&there), &[important], &[], &storage, &[]);
     assert!(matches!(&decisions[..], [Decision::Unschedulable { .. }]), "{decisions:?}");
 }
 
@@ -304,7 +303,7 @@ fn a_pod_that_waits_in_vain_is_told() {
     for (claim, node, expected) in rows {
         let storage = Claims::new(vec![claim], vec![], &classes(), None);
         let pod = user("p", &["c"], json!({"nodeSelector": {"name": node}}));
-        assert_eq!(told(&schedule(&nodes(&["one", "two"]), &[], &[pod], &Default::default(), &storage, &[])), expected, "{node}");
+        assert_eq!(told(&schedule(&nodes(&["one", "two"]), &[], &[pod], &[], &storage, &[])), expected, "{node}");
     }
 }
 

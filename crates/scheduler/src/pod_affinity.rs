@@ -4,7 +4,7 @@
 //! rule about one node alone (that is `filter`).
 
 use crate::{filter::Room, preemption::priority};
-use k8s_openapi::api::core::v1::{Pod, PodAffinityTerm, WeightedPodAffinityTerm};
+use k8s_openapi::api::core::v1::{Namespace, Pod, PodAffinityTerm, WeightedPodAffinityTerm};
 use piecework_api::label_selector;
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -16,8 +16,13 @@ pub const AWAY: &str = "node(s) didn't match pod anti-affinity rules";
 /// Others that are there keep it away.
 pub const REPELLED: &str = "node(s) didn't satisfy existing pods anti-affinity rules";
 
-/// Labels of namespaces by name.
-pub type Namespaces = BTreeMap<String, BTreeMap<String, String>>;
+/// All namespaces, in the order of their names.
+pub type Namespaces = [Arc<Namespace>];
+
+fn labels_of<'a>(namespaces: &'a Namespaces, name: &str) -> Option<&'a BTreeMap<String, String>> {
+    let place = namespaces.binary_search_by_key(&Some(name), |namespace| namespace.metadata.name.as_deref()).ok()?;
+    namespaces[place].metadata.labels.as_ref()
+}
 
 /// A place: label of nodes and its value.
 type Domain<'a> = (&'a str, &'a str);
@@ -62,7 +67,8 @@ fn speaks_of(term: &PodAffinityTerm, owner: &Pod, other: &Pod, namespaces: &Name
     let namespace = other.metadata.namespace.as_deref().unwrap_or_default();
     let named = term.namespaces.iter().flatten().any(|name| name == namespace);
     let own = term.namespaces.as_deref().unwrap_or_default().is_empty() && term.namespace_selector.is_none();
-    let selected = label_selector::matches(term.namespace_selector.as_ref(), namespaces.get(namespace));
+    let selected =
+        term.namespace_selector.as_ref().is_some_and(|selector| label_selector::matches(Some(selector), labels_of(namespaces, namespace)));
     if !(named || selected || (own && owner.metadata.namespace.as_deref().unwrap_or_default() == namespace)) {
         return false;
     }

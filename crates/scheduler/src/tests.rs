@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used)]
 
 use super::{schedule as schedule_with, *};
+use k8s_openapi::api::core::v1::Namespace;
 use proptest::prelude::*;
 use serde_json::{Value, json};
 
@@ -42,8 +43,8 @@ fn schedule(nodes: &[Arc<Node>], there: &[Arc<Pod>], pending: &[Arc<Pod>], names
     schedule_with(nodes, &placed(there), pending, namespaces, &Claims::default(), &[])
 }
 
-fn none() -> Namespaces {
-    Namespaces::new()
+fn none() -> [Arc<Namespace>; 0] {
+    []
 }
 
 /// What is wrong with the nodes, without what is said of preemption.
@@ -124,8 +125,7 @@ fn one_pod_on_one_node() {
         ),
     ];
     for (cpu, memory, pod_more, node_more, expected) in rows {
-        let decisions =
-            schedule(&[node("n", "2", "4Gi", 10, node_more.clone())], &[], &[pod("p", cpu, memory, pod_more.clone())], &Namespaces::new());
+        let decisions = schedule(&[node("n", "2", "4Gi", 10, node_more.clone())], &[], &[pod("p", cpu, memory, pod_more.clone())], &[]);
         assert_eq!(told(&decisions), [expected], "{pod_more} {node_more}");
     }
 }
@@ -216,7 +216,8 @@ fn pods_near_and_away_from_each_other() {
         term["namespaceSelector"] = json!({"matchLabels": {"team": "x"}});
         term
     };
-    let namespaces = Namespaces::from([("default".to_owned(), [("team".to_owned(), "x".to_owned())].into())]);
+    let namespaces = [("a", "y"), ("default", "x"), ("z", "y")]
+        .map(|(name, team)| Arc::new(serde_json::from_value(json!({"metadata": {"name": name, "labels": {"team": team}}})).unwrap()));
     let db = || vec![labelled("db", "db", json!("b1"), Value::Null)];
     let hermit = || vec![labelled("hermit", "hermit", json!("a1"), with("podAntiAffinity", term("web", "zone")))];
     const NEAR: &str = "0/3 nodes are available: 3 node(s) didn't match pod affinity rules.";

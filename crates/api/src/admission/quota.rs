@@ -132,8 +132,23 @@ fn crosses_namespaces(spec: &Value) -> bool {
 
 /// Whether an object of this kind can matter to the quota.
 pub fn may_count(quota: &Value, kind: &Kind) -> bool {
-    let many = kind.group.is_empty() && matches!(kind.kind, "Pod" | "PersistentVolumeClaim" | "Service");
-    kind.namespaced() && (many || usage(kind, &Value::Null).keys().any(|name| hard(quota).contains_key(name)))
+    let counted = usage(kind, &Value::Null);
+    kind.namespaced() && hard(quota).keys().any(|name| counted.contains_key(name) || is_measured_in(name, kind))
+}
+
+/// Whether the amount can be a sum over what the objects of this kind ask for.
+fn is_measured_in(name: &str, kind: &Kind) -> bool {
+    match kind.kind {
+        "PersistentVolumeClaim" => name == "requests.storage" || name.contains(".storageclass.storage.k8s.io/"),
+        "Service" => name.starts_with("services."),
+        "Pod" => !name.starts_with("count/") && !PLAIN_COUNTS.contains(&name),
+        _ => false,
+    }
+}
+
+/// Whether Pods that have ended matter to the quota.
+pub fn counts_ended(quota: &Value) -> bool {
+    hard(quota).contains_key("count/pods")
 }
 
 /// The resources that the quota limits.

@@ -20,7 +20,8 @@ pub(super) fn asks(old: Option<&Value>) -> bool {
 }
 
 pub(super) async fn complete(review: &Review<'_>, object: &mut Value) -> Outcome<()> {
-    if !review.is("Service") || !asks(review.old) {
+    // Each Indexed Job may bring a headless one, and there may be thousands to look at.
+    if !review.is("Service") || !asks(review.old) || object["spec"]["clusterIP"] == "None" {
         return Ok(());
     }
     let services = super::all(review.state, "v1", "Service", None).await?;

@@ -172,6 +172,13 @@ impl<K> Cache<K> {
         keys.filter_map(|key| contents.objects.get(key).map(Arc::clone)).collect()
     }
 
+    /// The first of those that `by_index` would find which is also wanted. The others cost nothing.
+    pub fn find_by_index(&self, name: &str, value: &str, wanted: impl Fn(&K) -> bool) -> Option<Arc<K>> {
+        let contents = self.read();
+        let keys = contents.index(name).keys.get(value)?;
+        keys.iter().filter_map(|key| contents.objects.get(key)).find(|object| wanted(object)).map(Arc::clone)
+    }
+
     /// Whether `by_index` would find anything.
     pub fn any_by_index(&self, name: &str, value: &str) -> bool {
         self.read().index(name).keys.contains_key(value)

@@ -11,7 +11,7 @@ use futures::future::{BoxFuture, FutureExt};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
 use kube::core::ApiResource;
 use piecework_client::informer::{Cache, object_key};
-use piecework_reconcile::ownership;
+use piecework_reconcile::{gc, ownership};
 
 trait Objects: Send + Sync {
     fn get(&self, key: &str) -> Option<ObjectMeta>;
@@ -19,6 +19,7 @@ trait Objects: Send + Sync {
     /// Whether this very object is there, and is to stay.
     fn stays(&self, key: &str, uid: &str) -> bool;
     fn owned_by(&self, uid: &str) -> Vec<ObjectMeta>;
+    fn blocker_of(&self, owner: &ObjectMeta) -> Option<ObjectMeta>;
     fn synced(&self) -> BoxFuture<'_, ()>;
 }
 
@@ -40,9 +41,19 @@ impl<K: Followed> Objects for Cache<K> {
         self.by_index(BY_OWNER, uid).iter().map(|object| object.meta().clone()).collect()
     }
 
+    fn blocker_of(&self, owner: &ObjectMeta) -> Option<ObjectMeta> {
+        let blocks = |object: &K| may_depend(object.meta(), owner) && gc::blocks(object.meta(), owner);
+        self.find_by_index(BY_OWNER, ownership::uid(owner), blocks).map(|object| object.meta().clone())
+    }
+
     fn synced(&self) -> BoxFuture<'_, ()> {
         Cache::synced(self).boxed()
     }
+}
+
+/// In the owner's namespace, or anywhere if it has none.
+fn may_depend(object: &ObjectMeta, owner: &ObjectMeta) -> bool {
+    owner.namespace.is_none() || object.namespace == owner.namespace
 }
 
 struct Kind {
@@ -118,16 +129,20 @@ impl Kinds {
         self.kinds.get(kind).is_some_and(|kind| kind.objects.stays(&key, &owner.uid))
     }
 
-    /// Objects that refer to `owner` and may: in its namespace, or anywhere if it has none.
+    /// Objects that refer to `owner`, and may.
     pub fn dependents(&self, owner: &ObjectMeta) -> Vec<(usize, ObjectMeta)> {
         let uid = owner.uid.as_deref().unwrap_or_default();
-        let reachable = |meta: &ObjectMeta| owner.namespace.is_none() || meta.namespace == owner.namespace;
         self.kinds
             .iter()
             .enumerate()
             .flat_map(|(index, kind)| kind.objects.owned_by(uid).into_iter().map(move |meta| (index, meta)))
-            .filter(|(_, meta)| reachable(meta))
+            .filter(|(_, meta)| may_depend(meta, owner))
             .collect()
+    }
+
+    /// One of the dependents for which a deletion in the foreground waits.
+    pub fn blocker(&self, owner: &ObjectMeta) -> Option<(usize, ObjectMeta)> {
+        self.kinds.iter().enumerate().find_map(|(index, kind)| Some((index, kind.objects.blocker_of(owner)?)))
     }
 
     /// Where the owner would be; None for a kind that is not followed.

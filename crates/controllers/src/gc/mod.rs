@@ -155,6 +155,8 @@ impl Collector {
         let listing = if orphaning { Some(self.listing_for(&object).await?) } else { None };
         let dependents = match &listing {
             Some(listing) => self.live_dependents(&object, listing),
+            // One is enough to go on waiting, and each of a large Job's Pods that goes brings the Job here.
+            None if object.deletion_timestamp.is_some() => self.kinds.blocker(&object).into_iter().collect(),
             None => self.kinds.dependents(&object),
         };
         let mut owners = Vec::new();

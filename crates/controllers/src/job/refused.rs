@@ -20,8 +20,8 @@ use tokio::time::Instant;
 struct Waiting {
     /// The smallest waits longest.
     place: u64,
-    /// What there was no room for, in the server's words. Jobs that lack the same can take turns; room for one that lacks little need not
-    /// do for one that lacks much.
+    /// Its namespace, "/", and what there was no room for, in the server's words. Jobs that lack the same can take turns; room for one that
+    /// lacks little need not do for one that lacks much.
     lacks: String,
     /// In a row, since it was woken or got a Pod.
     refusals: u32,
@@ -29,10 +29,21 @@ struct Waiting {
     until: Option<Instant>,
 }
 
-/// Pure: who is woken, and who waits for how long. Keys are "namespace/name".
+/// The Jobs of one namespace that lack the same.
+#[derive(Debug, Default)]
+struct Alike {
+    /// Keys of those that may not try yet, by their places.
+    asleep: BTreeMap<u64, String>,
+    /// How many may try now.
+    awake: usize,
+}
+
+/// Pure: who is woken, and who waits for how long. Keys are "namespace/name". No call looks at all that wait: they may be thousands.
 #[derive(Debug, Default)]
 struct Line {
     waiting: BTreeMap<String, Waiting>,
+    /// The same Jobs by "namespace/what they lack". Only `put` and `take` change these two.
+    alike: BTreeMap<String, Alike>,
     /// Jobs whose sync may create Pods now, and whether room has appeared since it began.
     trying: BTreeMap<String, bool>,
     places: u64,
@@ -41,12 +52,12 @@ struct Line {
 impl Line {
     /// A sync of the Job begins. Out: for how long it is still to create nothing.
     fn begin(&mut self, key: &str, now: Instant) -> Option<Duration> {
-        if let Some(waiting) = self.waiting.get_mut(key) {
-            let rest = waiting.until.map(|until| until.saturating_duration_since(now)).filter(|rest| !rest.is_zero());
-            if rest.is_some() {
-                return rest;
-            }
-            waiting.until = None;
+        let until = self.waiting.get(key).and_then(|waiting| waiting.until);
+        if let Some(until) = until.filter(|until| *until > now) {
+            return Some(until - now);
+        }
+        if let Some(waiting) = self.take(key) {
+            self.put(key, Waiting { until: None, ..waiting });
         }
         self.trying.insert(key.to_owned(), false);
         None
@@ -55,18 +66,17 @@ impl Line {
     /// It was refused, perhaps after it had got some Pods. Out: whom to wake.
     fn join(&mut self, key: &str, lacks: &str, got_some: bool, now: Instant) -> Vec<String> {
         // Whoever got something goes to the end of the line.
-        let before = self.waiting.remove(key).filter(|_| !got_some);
+        let before = self.take(key).filter(|_| !got_some);
         let (place, refusals) = before.map_or((self.places, 0), |before| (before.place, before.refusals));
         self.places += 1;
         // The more wait, the less often each tries: the first that gets through wakes the next.
-        let others = u32::try_from(within(&mut self.waiting, namespace(key)).count()).unwrap_or(u32::MAX);
-        let delay = RETRY.delay(refusals).saturating_mul(others.saturating_add(1)).min(RETRY_CAP);
-        let waiting = Waiting { place, lacks: lacks.to_owned(), refusals: refusals.saturating_add(1), until: Some(now + delay) };
-        self.waiting.insert(key.to_owned(), waiting);
-        let may_be_older_than_room = self.trying.remove(key) == Some(true);
+        let others: usize = within(&mut self.alike, namespace(key)).map(|alike| alike.asleep.len() + alike.awake).sum();
+        let delay = RETRY.delay(refusals).saturating_mul(u32::try_from(others + 1).unwrap_or(u32::MAX)).min(RETRY_CAP);
+        let lacks = format!("{}/{lacks}", namespace(key));
         // One try is enough to know for all that lack the same.
-        let is_tried = within(&mut self.waiting, namespace(key))
-            .any(|(other, waiting)| other != key && waiting.lacks == lacks && waiting.until.is_none());
+        let is_tried = self.alike.get(&lacks).is_some_and(|alike| alike.awake > 0);
+        self.put(key, Waiting { place, lacks, refusals: refusals.saturating_add(1), until: Some(now + delay) });
+        let may_be_older_than_room = self.trying.remove(key) == Some(true);
         if !may_be_older_than_room || is_tried {
             return Vec::new();
         }
@@ -77,35 +87,52 @@ impl Line {
     /// The Job has its Pods, wants none, or is gone. Out: whom to wake: if it was to try, the next one is.
     fn leave(&mut self, key: &str) -> Vec<String> {
         self.trying.remove(key);
-        let tried = self.waiting.remove(key).is_some_and(|waiting| waiting.until.is_none());
+        let tried = self.take(key).is_some_and(|waiting| waiting.until.is_none());
         if tried { self.wake(namespace(key)) } else { Vec::new() }
     }
 
     /// There may be room in the namespace. Out: whom to wake.
     fn room(&mut self, namespace: &str) -> Vec<String> {
         // Those that try now may be refused for the time before.
-        within(&mut self.trying, namespace).for_each(|(_, room)| *room = true);
+        within(&mut self.trying, namespace).for_each(|room| *room = true);
         self.wake(namespace)
     }
 
     /// Of those that lack the same, the one that waits longest.
     fn wake(&mut self, namespace: &str) -> Vec<String> {
-        let mut longest: BTreeMap<&str, (u64, &str)> = BTreeMap::new();
-        for (key, waiting) in within(&mut self.waiting, namespace).filter(|(_, waiting)| waiting.until.is_some()) {
-            let place = (waiting.place, key.as_str());
-            let first = longest.entry(waiting.lacks.as_str()).or_insert(place);
-            *first = place.min(*first);
-        }
-        let woken: Vec<String> = longest.into_values().map(|(_, key)| key.to_owned()).collect();
+        let woken: Vec<String> = within(&mut self.alike, namespace).filter_map(|alike| alike.asleep.values().next().cloned()).collect();
         woken.iter().for_each(|key| self.retry(key));
         woken
     }
 
     /// The Job may try when it is synced next.
     fn retry(&mut self, key: &str) {
-        if let Some(waiting) = self.waiting.get_mut(key) {
-            (waiting.until, waiting.refusals) = (None, 0);
+        if let Some(waiting) = self.take(key) {
+            self.put(key, Waiting { until: None, refusals: 0, ..waiting });
         }
+    }
+
+    /// The Job is not in the line.
+    fn put(&mut self, key: &str, waiting: Waiting) {
+        let alike = self.alike.entry(waiting.lacks.clone()).or_default();
+        if waiting.until.is_some() {
+            alike.asleep.insert(waiting.place, key.to_owned());
+        } else {
+            alike.awake += 1;
+        }
+        self.waiting.insert(key.to_owned(), waiting);
+    }
+
+    fn take(&mut self, key: &str) -> Option<Waiting> {
+        let waiting = self.waiting.remove(key)?;
+        let alike = self.alike.get_mut(&waiting.lacks).expect("`put` has counted it");
+        if alike.asleep.remove(&waiting.place).is_none() {
+            alike.awake -= 1;
+        }
+        if alike.asleep.is_empty() && alike.awake == 0 {
+            self.alike.remove(&waiting.lacks);
+        }
+        Some(waiting)
     }
 }
 
@@ -113,10 +140,10 @@ fn namespace(key: &str) -> &str {
     key.split_once('/').map_or("", |(namespace, _)| namespace)
 }
 
-/// The Jobs of one namespace.
-fn within<'a, T>(jobs: &'a mut BTreeMap<String, T>, namespace: &str) -> impl Iterator<Item = (&'a String, &'a mut T)> + use<'a, T> {
+/// What is known of one namespace.
+fn within<'a, T>(all: &'a mut BTreeMap<String, T>, namespace: &str) -> impl Iterator<Item = &'a mut T> + use<'a, T> {
     let prefix = format!("{namespace}/");
-    jobs.range_mut(prefix.clone()..).take_while(move |(key, _)| key.starts_with(&prefix))
+    all.range_mut(prefix.clone()..).take_while(move |(key, _)| key.starts_with(&prefix)).map(|(_, value)| value)
 }
 
 /// The line and the queue of the Jobs that it wakes; clones share both.

@@ -28,7 +28,7 @@ fn room_wakes_the_one_that_waits_longest() {
     for key in ["n/a", "n-2/a", "m/a"] {
         assert!(line.leave(key).is_empty(), "{key} was not woken");
     }
-    assert!(line.waiting.is_empty() && line.trying.is_empty(), "nothing is kept");
+    assert!(line.waiting.is_empty() && line.alike.is_empty() && line.trying.is_empty(), "nothing is kept");
 }
 
 #[test]

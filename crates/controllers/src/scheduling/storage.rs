@@ -3,13 +3,16 @@
 //! In: the caches of claims, volumes and classes; what the scheduler chose for the claims of a Pod. Out: what there is, with what was
 //! written a moment ago; volumes set aside, claims that know their node. Never: chooses; shows a volume as free that was given away.
 
-use crate::writes::FIELD_MANAGER;
+use crate::{
+    informers::{BY_CLAIM_REFERENCE, NOBODY},
+    writes::FIELD_MANAGER,
+};
 use k8s_openapi::api::{
-    core::v1::{PersistentVolume, PersistentVolumeClaim},
+    core::v1::{PersistentVolume, PersistentVolumeClaim, Pod},
     storage::v1::StorageClass,
 };
 use kube::{Api, Client, Resource};
-use piecework_api::volume_binding::SELECTED_NODE;
+use piecework_api::volume_binding::{SELECTED_NODE, volume_name};
 use piecework_client::{
     informer::{Cache, object_key},
     patch::{Patch, patch},
@@ -18,11 +21,11 @@ use piecework_reconcile::{
     ownership::{self, ObjectRef},
     volumes,
 };
-use piecework_scheduler::claims::{Choice, Claims};
+use piecework_scheduler::claims::{self, Choice, Claims};
 use serde_json::{Value, json};
 use std::{
-    collections::BTreeMap,
-    sync::{Arc, Mutex, PoisonError},
+    collections::{BTreeMap, BTreeSet},
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
 /// What the scheduler knows of storage.
@@ -44,9 +47,25 @@ impl Storage {
         self.classes.synced().await;
     }
 
-    pub fn look(&self) -> Claims {
-        let (claims, volumes) = (self.written_claims.over(self.claims.list()), self.written_volumes.over(self.volumes.list()));
-        Claims::new(claims, volumes, &self.classes.list(), self.host.as_deref())
+    /// The claims of these Pods, and the volumes that they have or may get. Thousands of others may be there, for Pods that have ended.
+    pub fn look(&self, waiting: &[Arc<Pod>]) -> Claims {
+        // Before the caches are read: what they show afterwards is at least as new as what is forgotten.
+        self.written_claims.forget_shown(|key| self.claims.get(key));
+        self.written_volumes.forget_shown(|key| self.volumes.get(key));
+        let keys: BTreeSet<String> = waiting.iter().flat_map(|pod| claims::keys(pod)).collect();
+        let claims = self.written_claims.over(keys.iter().filter_map(|key| self.claims.get(key)));
+        let mut volumes = Vec::new();
+        // First: one that is set aside meanwhile is found twice, and not missed.
+        if claims.iter().any(|claim| volume_name(claim).is_none()) {
+            volumes = self.volumes.by_index(BY_CLAIM_REFERENCE, NOBODY);
+        }
+        for claim in &claims {
+            match volume_name(claim) {
+                Some(name) => volumes.extend(self.volumes.get(name)),
+                None => volumes.extend(self.volumes.by_index(BY_CLAIM_REFERENCE, &object_key(&claim.metadata))),
+            }
+        }
+        Claims::new(claims, self.written_volumes.over(volumes), &self.classes.list(), self.host.as_deref())
     }
 
     /// Sets aside the volumes that were chosen. Then the claims learn the node: for it the others get volumes, and there the Pod keeps its
@@ -84,31 +103,30 @@ impl<K> Default for Written<K> {
 }
 
 impl<K: Resource> Written<K> {
+    fn all(&self) -> MutexGuard<'_, BTreeMap<String, Arc<K>>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     fn note(&self, stored: K) {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).insert(object_key(stored.meta()), Arc::new(stored));
+        self.all().insert(object_key(stored.meta()), Arc::new(stored));
+    }
+
+    /// `cached`: what the cache holds for a key.
+    fn forget_shown(&self, cached: impl Fn(&str) -> Option<Arc<K>>) {
+        self.all().retain(|key, written| cached(key).is_some_and(|cached| is_newer(&**written, &*cached)));
     }
 
     /// What the cache holds, or what was written since.
-    fn over(&self, cached: Vec<Arc<K>>) -> Vec<Arc<K>> {
-        let mut written = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        if written.is_empty() {
-            return cached;
-        }
-        let mut behind = BTreeMap::new();
-        let newest = |object: Arc<K>| {
-            let key = object_key(object.meta());
-            match written.remove(&key) {
-                Some(newer) if ownership::revision(newer.meta()) > ownership::revision(object.meta()) => {
-                    behind.insert(key, newer.clone());
-                    newer
-                }
-                _ => object,
-            }
-        };
-        let all = cached.into_iter().map(newest).collect();
-        *written = behind;
-        all
+    fn over(&self, cached: impl IntoIterator<Item = Arc<K>>) -> Vec<Arc<K>> {
+        let written = self.all();
+        let newest =
+            |object: Arc<K>| written.get(&object_key(object.meta())).filter(|own| is_newer(&***own, &*object)).cloned().unwrap_or(object);
+        cached.into_iter().map(newest).collect()
     }
+}
+
+fn is_newer<K: Resource>(one: &K, other: &K) -> bool {
+    ownership::revision(one.meta()) > ownership::revision(other.meta())
 }
 
 #[cfg(test)]
@@ -130,7 +148,9 @@ mod tests {
         for (cached, expected) in
             [(["9", "3"], ["10", "3"]), (["9", "12"], ["10", "12"]), (["10", "12"], ["10", "12"]), (["9", "3"], ["9", "3"])]
         {
-            let all = written.over(vec![Arc::new(volume("a", cached[0])), Arc::new(volume("b", cached[1]))]);
+            let cache = [Arc::new(volume("a", cached[0])), Arc::new(volume("b", cached[1]))];
+            written.forget_shown(|key| cache.iter().find(|volume| object_key(&volume.metadata) == key).cloned());
+            let all = written.over(cache);
             let versions: Vec<&str> = all.iter().filter_map(|volume| volume.metadata.resource_version.as_deref()).collect();
             assert_eq!(versions, expected, "{cached:?}");
         }
