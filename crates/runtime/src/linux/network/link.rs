@@ -170,8 +170,6 @@ impl Network {
             let inner = own_interface(&mut netlink)?;
             // First: from now on nobody gets an answer from it, so that what it has sent stays as it is.
             netlink.delete_address(inner, address, HOST_PREFIX)?;
-            // A socket too.
-            drop(netlink);
             let read = |name: &str| fs::read_to_string(format!("/proc/thread-self/net/{name}"));
             Ok(spares::is_untouched(&read("dev")?, &read("protocols")?))
         });

@@ -119,14 +119,14 @@ fn is_harmless(sandbox: &SandboxSpec, container: &ContainerSpec) -> bool {
         && security.seccomp == Seccomp::RuntimeDefault
 }
 
-/// Whether nothing was ever sent in a network namespace, and no socket is open in it. `devices`, `protocols`: its `/proc/net/dev` and
-/// `/proc/net/protocols`.
+/// Whether nothing was ever sent in a network namespace, and no socket is open in it but the caller's one for netlink. (Closing that would
+/// not do: a child that is being started may have a copy.) `devices`, `protocols`: its `/proc/net/dev` and `/proc/net/protocols`.
 pub fn is_untouched(devices: &str, protocols: &str) -> bool {
     // Below two lines of headings: a name, eight numbers of what came in, eight of what went out or should have.
     let is_silent =
         |line: &str| line.split_once(':').is_some_and(|(_, counts)| counts.split_whitespace().skip(8).all(|count| count == "0"));
     // Below one line of headings: a name, the size of a socket, how many there are.
-    let is_unused = |line: &str| line.split_whitespace().nth(2) == Some("0");
+    let is_unused = |line: &str| line.split_whitespace().nth(2) == Some(if line.starts_with("NETLINK ") { "1" } else { "0" });
     devices.lines().skip(2).all(is_silent) && protocols.lines().skip(1).all(is_unused)
 }
 
@@ -204,13 +204,19 @@ mod tests {
             let head = "Inter-|   Receive     |  Transmit\n face |bytes    packets errs\n";
             format!("{head}    lo: 0 0 0 0 0 0 0 0 {loopback}\n  eth0:    2478      29    0    0    0     0          0         4 {own}\n")
         };
-        let protocols =
-            |unix: u32| format!("protocol  size sockets  memory\nUNIX      1152      {unix}      -1   NI\nTCP   2304   0   0   no\n");
+        let protocols = |(unix, netlink): (u32, u32)| {
+            format!("protocol  size sockets  memory\nUNIX   1152   {unix}   -1   NI\nNETLINK   1104   {netlink}   -1   NI\n")
+        };
         let (none, some, lost) = ("0 0 0 0 0 0 0 0", "42 1 0 0 0 0 0 0", "0 0 0 1 0 0 0 0");
-        for (loopback, own, sockets, expected) in
-            [(none, none, 0, true), (none, some, 0, false), (some, none, 0, false), (none, lost, 0, false), (none, none, 1, false)]
-        {
-            assert_eq!(is_untouched(&devices(loopback, own), &protocols(sockets)), expected, "{loopback}, {own}, {sockets}");
+        for (loopback, own, sockets, expected) in [
+            (none, none, (0, 1), true),
+            (none, some, (0, 1), false),
+            (some, none, (0, 1), false),
+            (none, lost, (0, 1), false),
+            (none, none, (1, 1), false),
+            (none, none, (0, 2), false),
+        ] {
+            assert_eq!(is_untouched(&devices(loopback, own), &protocols(sockets)), expected, "{loopback}, {own}, {sockets:?}");
         }
     }
 }
