@@ -22,9 +22,10 @@ const AGENT_LOCK_RETRIES: u32 = 40;
 /// Time between two such tries.
 const AGENT_LOCK_RETRY_DELAY: Duration = Duration::from_millis(25);
 
-/// The name that the node had, while Pods or volumes depend on it. Host names change.
+/// The name that the node had, while Pods, volumes or its certificates depend on it. Host names change.
 pub fn kept_name(state: &Path) -> Option<String> {
-    recorded(state).lines().next().filter(|_| has_pods(state) || has_entries(&state.join("volumes"))).map(str::to_owned)
+    let is_needed = has_pods(state) || ["volumes", "node-identity"].iter().any(|name| has_entries(&state.join(name)));
+    recorded(state).lines().next().filter(|_| is_needed).map(str::to_owned)
 }
 
 /// Whose Pods those in a directory are.

@@ -9,7 +9,7 @@ use clap::Args;
 use piecework_node::{Eviction, Housekeeping, pressure::threshold};
 use piecework_runtime::linux::cni::Places;
 
-use crate::arguments::parse_duration;
+use piecework_cli::options::duration;
 
 /// Who runs containers.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -58,7 +58,7 @@ pub struct NodeOptions {
     #[arg(long, value_name = "THRESHOLDS", default_value = threshold::DEFAULT, value_parser = parse_thresholds)]
     pub eviction_hard: threshold::Thresholds,
     /// How long the Node tells a pressure after it was last seen, and takes in no further Pods.
-    #[arg(long, value_name = "DURATION", default_value = "5m", value_parser = parse_duration)]
+    #[arg(long, value_name = "DURATION", default_value = "5m", value_parser = duration)]
     pub eviction_pressure_transition_period: Duration,
 }
 

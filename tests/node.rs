@@ -85,6 +85,38 @@ fn a_full_disk() {
     server.stop();
 }
 
+/// Logs of Pods that have ended make room, and the Pod that runs stays.
+#[test]
+fn a_disk_full_of_logs() {
+    if !is_root() {
+        eprintln!("skipped: containers need root");
+        return;
+    }
+    let directory = tempfile::Builder::new().prefix("piecework-test-").tempdir().unwrap();
+    let disk = SmallDisk::new(directory.path().join("data"), "size=40m,mode=0700");
+    fixture::import_busybox(&disk.0);
+    let mut server = Server::start_in(
+        &disk.0,
+        &["--eviction-hard=nodefs.available<8Mi", "--eviction-pressure-transition-period=0s", "--node-name=here"],
+    );
+    let k = Kubectl::new(&newest_kubectl(), &server, "logs");
+    k.apply(&fixture::job("running", "  backoffLimit: 0\n", "Never", "sleep 100000"));
+    k.apply(&fixture::job("quiet", "", "Never", "echo kept"));
+    k.apply(&fixture::job("loud", "", "Never", "yes $(seq -s . 300) | head -c 9000000"));
+    k.wait("jsonpath={.status.ready}=1", "job/running");
+    k.wait("condition=complete", "job/quiet");
+    k.wait("condition=complete", "job/loud");
+    let room = nix::sys::statvfs::statvfs(&disk.0).unwrap();
+    let filling = room.blocks_available() * room.fragment_size() - (7 << 20);
+    fs::write(disk.0.join("filling"), vec![0; usize::try_from(filling).unwrap()]).unwrap();
+    k.wait("condition=DiskPressure", "node/here");
+    k.wait("condition=DiskPressure=false", "node/here");
+    assert!(k.fails(&["logs", "job/loud"]).contains("is not on this node"));
+    assert_eq!(k.ok(&["logs", "job/quiet"]).trim(), "kept");
+    assert_eq!(k.jsonpath(&["job", "running"], "{.status.ready}"), "1");
+    server.stop();
+}
+
 /// With no room for its log, nor for anybody's complaints, a container still ends as it does: its Job is complete when there is room again.
 #[test]
 fn a_disk_without_any_room() {

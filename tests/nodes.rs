@@ -12,7 +12,7 @@ mod machines;
 use std::{
     collections::BTreeSet,
     io::{BufRead, BufReader, Read, Write},
-    process::{Command, Stdio},
+    process::Stdio,
 };
 
 use fixture::{Kubectl, Server, newest_kubectl, objects::object};
@@ -142,9 +142,7 @@ fn a_person_decides(k: &Kubectl) {
 }
 
 fn encode(bytes: &[u8]) -> String {
-    let mut child = Command::new("base64").arg("-w0").stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
-    child.stdin.take().unwrap().write_all(bytes).unwrap();
-    String::from_utf8(child.wait_with_output().unwrap().stdout).unwrap()
+    base64::Engine::encode(&base64::prelude::BASE64_STANDARD, bytes)
 }
 
 fn work_is_shared(k: &Kubectl) {

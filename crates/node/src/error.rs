@@ -1,6 +1,7 @@
 //! Why a node agent does not run.
 //!
-//! In: what the machine says when the agent starts. Out: one line. Never: an error of a single Pod (its status tells that).
+//! In: what the machine says when the agent starts, or its Node later. Out: one line.
+//! Never: an error of a single Pod (its status tells that).
 
 use std::{io, net::SocketAddr, path::PathBuf};
 
@@ -10,6 +11,8 @@ pub enum Error {
     Directory { path: PathBuf, source: io::Error },
     #[error("listen on {place} for the API server's calls: {source} (choose with --node-ip and --port)")]
     Listen { place: SocketAddr, source: io::Error },
+    #[error("another agent has become node {0} while this one was silent: give one of them another --node-name")]
+    Superseded(String),
     #[error("cannot read the record of containers: {0}")]
     Containers(#[from] piecework_runtime::Error),
 }

@@ -154,7 +154,8 @@ pub async fn run(
         never = measured, if keeps_house => match never {},
         never = collected, if keeps_house => match never {},
         never = keeper.watch(), if keeps_house => match never {},
-        never = heartbeat.run(node.clone()) => match never {},
+        // Without a farewell: the Node is the other one's.
+        superseded = heartbeat.run(node.clone()) => return Err(superseded),
         never = server::serve(listener, options.tls, router) => match never {},
     };
     heartbeat.farewell(&node).await;

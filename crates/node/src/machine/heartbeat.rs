@@ -1,9 +1,9 @@
 //! Announces this node, and keeps saying that it lives.
 //!
 //! In: the announcement, what the node is short of, a timer. Out: writes of Node and Lease, tried again until they succeed. Never: gives
-//! up; a write of the Node more often than the period while nothing changes; a label again that somebody has changed since the agent began.
+//! up its own Node; a write of the Node more often than the period while nothing changes; a label again that somebody has changed
+//! since the agent began.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -19,6 +19,7 @@ use tokio::time::Instant;
 
 use super::lease;
 use super::node::{self, Announcement};
+use crate::Error;
 use crate::limits::{LEASE_RENEWALS, NODE_RETRY_BASE, NODE_RETRY_CAP, NODE_STATUS_PERIOD};
 use crate::pressure::state::Pressures;
 use crate::shell::context::COMPONENT;
@@ -51,8 +52,8 @@ impl Heartbeat {
         }
     }
 
-    /// Renews the Lease and, rarely, the Node's conditions. Ends only when dropped.
-    pub async fn run(&self, mut node: Node) -> Infallible {
+    /// Renews the Lease and, rarely, the Node's conditions. Ends when the Node is another agent's: both would run each Pod.
+    pub async fn run(&self, mut node: Node) -> Error {
         let mut backoff = Backoff::new(RetryLimits { base: NODE_RETRY_BASE, cap: NODE_RETRY_CAP });
         // Nobody looks at the machine before it is announced.
         let (mut written, mut told) = (Instant::now(), Pressures::new());
@@ -61,8 +62,12 @@ impl Heartbeat {
         loop {
             let renewed = lease::renew(&self.client, &node, self.lease_seconds, self.clock.now()).await;
             let pressed = self.pressures.borrow().clone();
+            let shown = self.nodes().get(&self.announcement.name).await;
+            if shown.as_ref().is_ok_and(|shown| self.announcement.is_anothers(shown)) {
+                return Error::Superseded(self.announcement.name.clone());
+            }
             // Also without a Lease: who writes its Node lives.
-            if pressed != told || written.elapsed() >= NODE_STATUS_PERIOD || self.is_outdated().await {
+            if pressed != told || written.elapsed() >= NODE_STATUS_PERIOD || shown.as_ref().map_or_else(is_not_found, is_outdated) {
                 node = self.announce(false).await;
                 (written, told) = (Instant::now(), pressed);
             }
@@ -82,17 +87,6 @@ impl Heartbeat {
                 }
             }
         }
-    }
-
-    /// Whether the Node is gone or says something wrong: somebody has declared it unknown while it could not be heard, or gave it resources
-    /// that are not allocatable yet.
-    async fn is_outdated(&self) -> bool {
-        let node = match self.nodes().get(&self.announcement.name).await {
-            Ok(node) => node,
-            Err(error) => return is_not_found(&error),
-        };
-        let conditions = node.status.as_ref().and_then(|status| status.conditions.as_deref()).unwrap_or_default();
-        !conditions.iter().any(|condition| condition.type_ == "Ready" && condition.status == "True") || node::has_new_resources(&node)
     }
 
     /// Tells the scheduler not to send more Pods; the containers may go on running. Tried once: the server may be going away too.
@@ -133,6 +127,13 @@ impl Heartbeat {
     }
 }
 
+/// Whether the Node says something wrong: somebody has declared it unknown while it could not be heard, or gave it resources that are not
+/// allocatable yet.
+fn is_outdated(node: &Node) -> bool {
+    let conditions = node.status.as_ref().and_then(|status| status.conditions.as_deref()).unwrap_or_default();
+    !conditions.iter().any(|condition| condition.type_ == "Ready" && condition.status == "True") || node::has_new_resources(node)
+}
+
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
@@ -151,12 +152,12 @@ mod tests {
     use crate::pressure::signal::Pressure;
 
     /// Runs beside `checks`, until those are done.
-    async fn beside<T>(server: Router, pressures: watch::Receiver<Pressures>, checks: impl Future<Output = T>) -> T {
+    async fn beside<T>(server: Router, pressures: watch::Receiver<Pressures>, checks: impl Future<Output = T>) -> Result<T, Error> {
         let directory = tempfile::tempdir().unwrap();
         let heartbeat = Heartbeat {
             client: kube::Client::new(server, "default"),
             clock: Arc::new(SystemClock),
-            announcement: announcement(),
+            announcement: Announcement { identity: "own".into(), ..announcement() },
             lease_seconds: 40,
             pressures,
             images: ImageStore::open(directory.path()).unwrap().into(),
@@ -164,8 +165,8 @@ mod tests {
         let node = serde_json::from_value(announcement().node()).unwrap();
         tokio::select! {
             biased;
-            never = heartbeat.run(node) => match never {},
-            seen = checks => seen,
+            error = heartbeat.run(node) => Err(error),
+            seen = checks => Ok(seen),
         }
     }
 
@@ -196,7 +197,16 @@ mod tests {
             looks.tick().await;
             (before, written.load(Ordering::Relaxed))
         };
-        assert_eq!(beside(server, pressures, looks).await, (0, 1));
+        assert_eq!(beside(server, pressures, looks).await.unwrap(), (0, 1));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_node_that_has_become_anothers_is_left_to_it() {
+        let server: Router =
+            Router::new().fallback(async || Announcement { identity: "clone".into(), ..announcement() }.node().to_string());
+        let (_short, pressures) = watch::channel(Pressures::new());
+        let ended = beside(server, pressures, tokio::time::sleep(Duration::from_secs(15))).await;
+        assert!(matches!(ended, Err(Error::Superseded(_))), "{ended:?}");
     }
 
     #[tokio::test(start_paused = true)]
@@ -216,7 +226,7 @@ mod tests {
         });
         let (_short, pressures) = watch::channel(Pressures::new());
         let soon = tokio::time::sleep(Duration::from_secs(15));
-        beside(server, pressures, soon).await;
+        beside(server, pressures, soon).await.unwrap();
         assert!(there.load(Ordering::Relaxed));
     }
 }

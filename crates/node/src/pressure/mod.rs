@@ -3,6 +3,7 @@
 //! In: what the machine has left, thresholds, what Pods use, the time. Out: conditions, Pods in the order in which they leave, messages.
 //! Never: I/O or a clock (`shell::pressure` reads and acts).
 
+pub mod old_logs;
 pub mod ranking;
 pub mod signal;
 pub mod state;

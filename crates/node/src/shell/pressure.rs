@@ -1,5 +1,5 @@
-//! Keeps the node from running out of memory, disk and process numbers: looks, tells the Node's conditions, wins back images, then evicts
-//! Pods, one at a time (upstream's eviction of nodes under pressure, hard thresholds).
+//! Keeps the node from running out of memory, disk and process numbers: looks, tells the Node's conditions, wins back images and old logs,
+//! then evicts Pods, one at a time (upstream's eviction of nodes under pressure, hard thresholds).
 //!
 //! In: the machine, the Pods of this node. Out: `Context::pressures`, evictions, Events about the Node. Never: a second eviction before
 //! what the first one frees is free, or had its time; a decision (`crate::pressure` decides).
@@ -8,6 +8,7 @@
 //! `PRESSURE_PERIOD`, as the kubelet does.
 
 use std::convert::Infallible;
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use jiff::{SignedDuration, Timestamp};
@@ -17,15 +18,17 @@ use piecework_client::recorder::{EventNote, EventType};
 use piecework_runtime::SandboxUsage;
 
 use super::context::Context;
-use super::disk;
 use super::image_garbage::Collector;
+use super::tree_size::{self, Size};
 use super::usage::{self, OnDisk};
+use super::{disk, events};
 use crate::Eviction;
 use crate::limits::{EVICTION_WAIT_SECONDS, PRESSURE_PERIOD};
 use crate::machine::signals;
 use crate::machine::stall::MemoryStalls;
 use crate::pod::observed::Evicted;
 use crate::pod::spec;
+use crate::pressure::old_logs;
 use crate::pressure::ranking::{self, Candidate, Share};
 use crate::pressure::signal::{Observations, Pressure, Signal};
 use crate::pressure::state::{Judgement, Pressures, Scarce, State};
@@ -86,7 +89,7 @@ impl<'a> Keeper<'a> {
             "the node is low on resources"
         );
         self.tell_node(EventType::Warning, "EvictionThresholdMet", format!("Attempting to reclaim {}", scarce.signal.resource()));
-        if self.is_leaving() {
+        if self.is_leaving().await {
             return;
         }
         let Some(scarce) = self.win_back_images(scarce).await else { return };
@@ -117,9 +120,11 @@ impl<'a> Keeper<'a> {
     }
 
     /// Room of the last one may not be free yet: its containers are being ended, its volumes removed.
-    fn is_leaving(&mut self) -> bool {
+    async fn is_leaving(&mut self) -> bool {
         let Some((uid, since)) = &self.leaving else { return false };
         let there = self.pods.list().iter().any(|pod| pod.metadata.uid.as_ref() == Some(uid) && !spec::has_ended(pod));
+        let volumes = self.context.paths.volumes(uid);
+        let there = there || disk::work(move || volumes.exists()).await.unwrap_or(true);
         let waited = self.context.clock.now().duration_since(*since);
         if there && waited < SignedDuration::from_secs(EVICTION_WAIT_SECONDS) {
             return true;
@@ -144,7 +149,7 @@ impl<'a> Keeper<'a> {
         self.judge().await.scarce
     }
 
-    /// Asks the first in the order to leave.
+    /// Asks the first in the order to leave, unless the logs of Pods that have ended take more.
     async fn evict(&mut self, scarce: &Scarce) {
         let active = self.pods.list().into_iter().filter(|pod| !spec::has_ended(pod) && spec::has_begun(pod) && !ranking::is_critical(pod));
         let mut all = Vec::new();
@@ -154,6 +159,9 @@ impl<'a> Keeper<'a> {
             if !asked {
                 all.push(self.measure(pod, scarce.signal).await);
             }
+        }
+        if self.remove_old_logs(scarce, all.iter().filter_map(|used| used.of(scarce.signal)).max().unwrap_or(0)).await {
+            return;
         }
         let mut order: Vec<Candidate> = all.iter().map(|used| Candidate::new(&used.pod, scarce.signal, used.of(scarce.signal))).collect();
         ranking::order(&mut order);
@@ -166,6 +174,31 @@ impl<'a> Keeper<'a> {
         let message = ranking::message(&used.pod, scarce, &used.shares(scarce.signal));
         self.context.evict(&uid, Evicted { message, by_pressure: true });
         self.leaving = Some((uid, self.context.clock.now()));
+    }
+
+    /// `largest`: the most that a Pod takes which runs. Out: whether any have gone.
+    async fn remove_old_logs(&self, scarce: &Scarce, largest: i64) -> bool {
+        let taken = match scarce.signal {
+            Signal::NodeDiskAvailable => |size: Size| size.bytes,
+            Signal::NodeInodesFree => |size: Size| size.inodes,
+            _ => return false,
+        };
+        let ended: Vec<Arc<Pod>> = self.pods.list().into_iter().filter(|pod| spec::has_ended(pod)).collect();
+        let places: Vec<PathBuf> = ended.iter().map(|pod| self.context.paths.pod_logs(pod)).collect();
+        let measure = move |place: &PathBuf| i64::try_from(tree_size::of(place).map_or(0, taken)).unwrap_or(i64::MAX);
+        let logs: Vec<i64> = disk::work(move || places.iter().map(measure).collect()).await.unwrap_or_default();
+        let mut any = false;
+        for pod in old_logs::to_remove(&logs, largest, scarce).into_iter().map(|place| &ended[place]) {
+            match disk::remove_directory(&self.context.paths.pod_logs(pod)).await {
+                Ok(()) => {
+                    let message = format!("The node was low on resource: {}. The Pod's logs were removed.", scarce.signal.resource());
+                    events::warning(&self.context, pod, None, "LogsRemoved", message);
+                    any = true;
+                }
+                Err(error) => tracing::warn!(%error, "logs could not be removed"),
+            }
+        }
+        any
     }
 
     async fn measure(&self, pod: Arc<Pod>, signal: Signal) -> Used {

@@ -1,6 +1,6 @@
 //! Whether what waits for its turn to be made for a Pod is still wanted. A node may have a thousand such starts.
 //!
-//! In: the worker's word that the Pod is deleted or the agent stops. Out: work that is not begun. Never: cuts off what has begun.
+//! In: the worker's word that the Pod or the agent stops. Out: work that is not begun. Never: cuts off what has begun.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -27,6 +27,7 @@ use super::{events, follow, placement};
 use crate::pod::attempt::AttemptState;
 use crate::pod::join::join;
 use crate::pod::observed::{Evicted, Observation, Observed, Refused, Sandbox};
+use crate::pod::outcome;
 use crate::pod::record::Record;
 use crate::pod::set_back;
 use crate::pod::spec;
@@ -229,7 +230,7 @@ impl Worker {
         set_back::adjust(&mut self.observed, now);
         let instant = Instant::now();
         let pod = self.desired.newest();
-        self.withdrawal.set(pod.as_deref().is_none_or(spec::is_deleted));
+        self.withdrawal.set(pod.as_deref().is_none_or(|pod| outcome::stop(pod, &self.observed, now).is_some()));
         let mut wake: Option<Instant> = None;
         // Asked once: who holds a status back must also wake up for it.
         let silent_until = self.status_delay.until().filter(|time| *time > instant);
