@@ -88,6 +88,9 @@ impl House {
         if plan.agent {
             claim_directory(&plan, &apiserver).await?;
         }
+        if shared {
+            crate::store::superseded::mark(&plan.state)?;
+        }
         let service_range = cluster_ip::range().parse().map_err(anyhow::Error::msg)?;
         let cluster = ClusterNetwork { api: address, service_range };
         let node_ip = plan.node_ip.unwrap_or_else(|| node_address(address.ip()));

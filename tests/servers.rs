@@ -134,6 +134,9 @@ fn state_is_kept_and_moved() {
     assert!(version(&restored, "after") > newest);
     let newest = version(&restored, "after");
     server.stop();
+    // Agents that knew the first restoration must not wait for revisions that they have seen.
+    let said = run(&["store", "restore", &place("backup"), "--data-dir", &place("again")]);
+    assert!(said.split([' ', ';']).filter_map(|word| word.parse::<u64>().ok()).any(|revision| revision > newest), "{said}");
 
     let etcd = Etcd::start(1, None);
     let target = format!("etcd={}", etcd.urls()[0]);
@@ -153,6 +156,12 @@ fn state_is_kept_and_moved() {
     moved.ok(&["create", "configmap", "last"]);
     let newest = version(&moved, "last");
     server.stop();
+    // The store that a server has left behind is of no use.
+    Server::start_in(&directory.path().join("restored"), &["--no-agent", &store(&etcd)]).stop();
+    for command in [&["store", "backup", &place("old")][..], &["server", "--no-agent"]] {
+        let refused = Command::new(PIECEWORK).args(command).args(["--data-dir", &place("restored")]).output().unwrap();
+        assert!(!refused.status.success() && text(&refused).contains("has gone on with etcd"), "{}", text(&refused));
+    }
     run(&["store", "copy", "--from", &target, "--to", &format!("embedded:{}", place("back"))]);
     let server = Server::start_in(&directory.path().join("back"), &["--no-agent"]);
     let back = Kubectl::new(&newest_kubectl(), &server, "default");

@@ -3,6 +3,7 @@
 //! In: `--store` and the flags of etcd. Out: an open store. Never: a certificate's text in an error.
 
 pub mod options;
+pub mod superseded;
 pub mod tools;
 
 use std::{path::Path, sync::Arc};
@@ -49,11 +50,16 @@ impl StorePlan {
     /// `state`: the directory of an embedded store's own.
     pub async fn open(self, state: &Path) -> anyhow::Result<Arc<dyn Store>> {
         let embedded = |synced| EmbeddedStore::open(&state.join("store"), EmbeddedOptions { synced, ..EmbeddedOptions::default() });
-        Ok(match self {
-            StorePlan::Embedded => embedded(true)?,
+        let store: Arc<dyn Store> = match self {
+            StorePlan::Embedded => {
+                superseded::refuse(state)?;
+                embedded(true)?
+            }
             StorePlan::Discarded => embedded(false)?,
             StorePlan::Etcd(options) => EtcdStore::open(options).await?,
-        })
+        };
+        piecework_store::check_whole(&*store).await?;
+        Ok(store)
     }
 }
 

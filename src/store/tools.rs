@@ -11,6 +11,7 @@ use std::{
 
 use anyhow::{Context, bail};
 use piecework_apiserver::pki::Pki;
+use piecework_client::clock::{Clock, SystemClock};
 use piecework_store::{
     EmbeddedOptions, EmbeddedStore, EtcdOptions, EtcdStore, Store, copy,
     embedded::{self, Attachment},
@@ -18,8 +19,8 @@ use piecework_store::{
 
 use crate::{
     data_directory,
-    store::etcd_options,
     store::options::{BackupOptions, CopyOptions, EtcdFlags, RestoreOptions, StoreCommand, StorePlace},
+    store::{etcd_options, superseded},
 };
 
 /// Files below `DIR/pki/pki` that are the authority; the certificate is written last.
@@ -34,8 +35,11 @@ pub async fn main(command: StoreCommand) -> anyhow::Result<()> {
 }
 
 async fn copy_store(options: CopyOptions) -> anyhow::Result<()> {
-    if matches!(&options.from, StorePlace::Embedded(directory) if !holds_store(directory)) {
-        bail!("{} holds no store", options.from);
+    if let StorePlace::Embedded(directory) = &options.from {
+        if !holds_store(directory) {
+            bail!("{} holds no store", options.from);
+        }
+        superseded::refuse(directory)?;
     }
     let from = open(&options.from, &options.etcd, None).await.with_context(|| format!("open {}", options.from))?;
     let first = from.revision().await?;
@@ -68,7 +72,7 @@ async fn open(place: &StorePlace, flags: &EtcdFlags, new_above: Option<u64>) -> 
     })
 }
 
-fn holds_store(directory: &Path) -> bool {
+pub(super) fn holds_store(directory: &Path) -> bool {
     directory.join("store").join(embedded::DATABASE_FILE).exists()
 }
 
@@ -87,6 +91,7 @@ fn backup(options: &BackupOptions) -> anyhow::Result<()> {
             directory.display()
         );
     }
+    superseded::refuse(&directory)?;
     let mut attachments: Vec<Attachment> = Vec::new();
     for name in AUTHORITY {
         let path = authority(&directory).join(name);
@@ -100,10 +105,16 @@ fn backup(options: &BackupOptions) -> anyhow::Result<()> {
 fn restore(options: RestoreOptions) -> anyhow::Result<()> {
     let directory = data_directory::prepare(Some(directory_of(options.data_dir)?))?;
     let target = authority(&directory);
-    let revision = embedded::restore(&options.file, &directory.join("store"), |attachments| {
+    // No store takes a million writes a second, so one that was restored earlier has not come so far.
+    let least = SystemClock.now().as_microsecond().max(0).cast_unsigned();
+    let revision = embedded::restore(&options.file, &directory.join("store"), least, |attachments| {
         put_authority(&target, attachments).map_err(|error| piecework_store::Error::Backend(format!("{error:#}")))
     })?;
-    tell(&format!("restored {} from {}: it goes on at revision {revision}", directory.display(), options.file.display()));
+    tell(&format!(
+        "restored {} from {}: it goes on at revision {revision}; end the old server's containers before you start it",
+        directory.display(),
+        options.file.display()
+    ));
     Ok(())
 }
 

@@ -13,6 +13,8 @@ pub const COPIED_ENTRIES: usize = 100;
 pub const COPIED_BYTES: usize = 1 << 20;
 /// Entries read at a time.
 const PAGE: usize = 1000;
+/// In the target until the copy is whole. It is the last of all keys, so the pages before it are those of the source.
+const UNFINISHED: &str = "~unfinished-copy";
 
 /// What was copied.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -27,10 +29,14 @@ pub struct Copied {
 ///
 /// Errors: `Backend` when `to` is not empty, or when the two differ afterwards, as when somebody writes to one of them.
 pub async fn copy(from: &dyn Store, to: &dyn Store) -> Result<Copied, Error> {
+    check_whole(from).await?;
+    check_whole(to).await?;
     if !to.list("", None, 1, None).await?.entries.is_empty() {
         return Err(Error::Backend("the target is not empty".into()));
     }
     let revision = from.revision().await?;
+    let alone = |op: Op| to.commit(Transaction { ops: vec![op], relaxed: false });
+    alone(Op::Put { key: UNFINISHED.into(), expect: Expect::Absent, value: "yes".into() }).await?;
     let (mut entries, mut start) = (0, None);
     loop {
         let page = from.list("", start.as_deref(), PAGE, Some(revision)).await?;
@@ -45,7 +51,16 @@ pub async fn copy(from: &dyn Store, to: &dyn Store) -> Result<Copied, Error> {
         }
     }
     verify(from, revision, to).await?;
+    alone(Op::Delete { key: UNFINISHED.into(), expect: Expect::Anything }).await?;
     Ok(Copied { entries, revision })
+}
+
+/// Errors: `Backend` when the store is the target of a copy that did not end well. An agent would end the Pods that are missing in it.
+pub async fn check_whole(store: &dyn Store) -> Result<(), Error> {
+    if store.get(UNFINISHED).await?.0.is_some() {
+        return Err(Error::Backend("a copy into this store did not end well: copy again, into a new directory or --etcd-prefix".into()));
+    }
+    Ok(())
 }
 
 /// Parts of a page that fit into one transaction.
@@ -66,16 +81,20 @@ fn batches(mut entries: &[Entry]) -> Vec<&[Entry]> {
 
 async fn verify(from: &dyn Store, revision: Revision, to: &dyn Store) -> Result<(), Error> {
     let at = to.revision().await?;
-    let (mut left, mut right) = (None, None);
+    let mut start = None;
     loop {
         let (source, target) =
-            (from.list("", left.as_deref(), PAGE, Some(revision)).await?, to.list("", right.as_deref(), PAGE, Some(at)).await?);
-        let plain = |entries: &[Entry]| entries.iter().map(|entry| (entry.key.clone(), entry.value.clone())).collect::<Vec<_>>();
-        if plain(&source.entries) != plain(&target.entries) || source.next != target.next {
+            (from.list("", start.as_deref(), PAGE, Some(revision)).await?, to.list("", start.as_deref(), PAGE, Some(at)).await?);
+        let plain = |entries: &[Entry]| {
+            let copied = entries.iter().filter(|entry| &*entry.key != UNFINISHED);
+            copied.map(|entry| (entry.key.clone(), entry.value.clone())).collect::<Vec<_>>()
+        };
+        // The target has one more, so its pages end last.
+        if plain(&source.entries) != plain(&target.entries) || (source.next.is_some() && source.next != target.next) {
             return Err(Error::Backend("the copy differs from its source: does a server write to the target?".into()));
         }
-        (left, right) = (source.next, target.next);
-        if left.is_none() {
+        start = target.next;
+        if start.is_none() {
             break;
         }
     }
@@ -88,6 +107,8 @@ async fn verify(from: &dyn Store, revision: Revision, to: &dyn Store) -> Result<
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests {
+    use std::task::{Context, Waker};
+
     use super::*;
     use crate::conformance::set;
     use crate::{EmbeddedOptions, EmbeddedStore};
@@ -110,20 +131,37 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn a_copy_that_was_cut_off_is_known_as_such() {
+        let (left, right) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let (from, to) = (open(left.path(), 0), open(right.path(), 0));
+        for number in 0..3 * COPIED_ENTRIES {
+            set(&*from, &format!("/k/{number}"), "v").await;
+        }
+        let mut copying = Box::pin(copy(&*from, &*to));
+        while to.get("/k/0").await.unwrap().0.is_none() {
+            assert!(copying.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending());
+            tokio::task::yield_now().await;
+        }
+        drop(copying);
+        assert!(check_whole(&*to).await.is_err() && check_whole(&*from).await.is_ok());
+        assert!(copy(&*from, &*to).await.unwrap_err().to_string().contains("did not end well"));
+    }
+
+    #[tokio::test]
     async fn a_copy_is_whole_and_goes_on_above() {
         let (left, right) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
         let from = open(left.path(), 0);
-        for number in 0..2500 {
+        for number in 0..2000 {
             set(&*from, &format!("/k/{number:04}"), &number.to_string()).await;
         }
         let to = open(right.path(), from.revision().await.unwrap());
         let copied = copy(&*from, &*to).await.unwrap();
-        assert_eq!(copied, Copied { entries: 2500, revision: 2501 });
+        assert_eq!(copied, Copied { entries: 2000, revision: 2001 });
         let entry = to.get("/k/0000").await.unwrap().0.unwrap();
-        assert!(entry.mod_revision > 2501 && entry.value == "0");
+        assert!(entry.mod_revision > 2001 && entry.value == "0");
         assert!(copy(&*from, &*to).await.unwrap_err().to_string().contains("not empty"));
         drop(to);
         let newest = open(right.path(), 0).revision().await.unwrap();
-        assert!(newest > 2501);
+        assert!(newest > 2001);
     }
 }

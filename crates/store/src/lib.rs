@@ -24,7 +24,7 @@ mod watch;
 mod watchers;
 
 pub use contract::{Batch, Store};
-pub use copy::{Copied, copy};
+pub use copy::{Copied, check_whole, copy};
 pub use embedded::{CommitMode, DATABASE_FILE, EmbeddedOptions, EmbeddedStore, HISTORY_AGE};
 pub use error::Error;
 pub use etcd::{EtcdOptions, EtcdStore};

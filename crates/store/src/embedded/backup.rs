@@ -70,10 +70,16 @@ fn rename_durably(from: &Path, to: &Path) -> std::io::Result<()> {
 }
 
 /// Makes the store of `directory` from a backup. `take` gets what was attached before the store is there: whoever finds the one finds the
-/// other. Out: the newest revision of the new store.
+/// other. `least`: a revision above those of all earlier restorations; no backup knows of them. Out: the newest revision of the new
+/// store.
 ///
 /// Errors: `Backend` when `from` is no backup, or a store is there already; `InUse` when a server runs there.
-pub fn restore(from: &Path, directory: &Path, take: impl FnOnce(&[Attachment]) -> Result<(), Error>) -> Result<Revision, Error> {
+pub fn restore(
+    from: &Path,
+    directory: &Path,
+    least: Revision,
+    take: impl FnOnce(&[Attachment]) -> Result<(), Error>,
+) -> Result<Revision, Error> {
     let failed = |cause: rusqlite::Error| Error::backend(&format!("restore {}", from.display()), cause);
     directory_lock::create_private(directory)?;
     let _lock = DirectoryLock::acquire(directory)?;
@@ -92,7 +98,7 @@ pub fn restore(from: &Path, directory: &Path, take: impl FnOnce(&[Attachment]) -
     let cannot = |cause: std::io::Error| Error::backend(&format!("copy {} to {}", from.display(), directory.display()), cause);
     std::fs::copy(from, &partial).map_err(cannot)?;
     std::fs::set_permissions(&partial, std::fs::Permissions::from_mode(0o600)).map_err(cannot)?;
-    let taken = prepare(&partial, failed).and_then(|(revision, attachments)| take(&attachments).map(|()| revision));
+    let taken = prepare(&partial, least, failed).and_then(|(revision, attachments)| take(&attachments).map(|()| revision));
     let revision = taken.inspect_err(|_| clear())?;
     std::fs::File::open(&partial).and_then(|file| file.sync_all()).map_err(cannot)?;
     rename_durably(&partial, &target).map_err(cannot)?;
@@ -100,7 +106,7 @@ pub fn restore(from: &Path, directory: &Path, take: impl FnOnce(&[Attachment]) -
 }
 
 /// Checks the file, takes the attachments out, and moves the revisions on.
-fn prepare(file: &Path, failed: impl Fn(rusqlite::Error) -> Error) -> Result<(Revision, Vec<Attachment>), Error> {
+fn prepare(file: &Path, least: Revision, failed: impl Fn(rusqlite::Error) -> Error) -> Result<(Revision, Vec<Attachment>), Error> {
     let connection = Connection::open_with_flags(file, OpenFlags::SQLITE_OPEN_READ_WRITE).map_err(&failed)?;
     let tables = "SELECT count(*) FROM sqlite_schema WHERE name IN ('attachments', 'changes', 'counters')";
     if connection.query_row(tables, [], |row| row.get::<_, i64>(0)).map_err(&failed)? != 3 {
@@ -117,7 +123,7 @@ fn prepare(file: &Path, failed: impl Fn(rusqlite::Error) -> Error) -> Result<(Re
             .collect::<rusqlite::Result<Vec<_>>>()?;
         let newest: Option<i64> = connection.query_row("SELECT max(revision) FROM changes", [], |row| row.get(0)).optional()?.flatten();
         let reserved: i64 = connection.query_row("SELECT max(value) FROM counters", [], |row| row.get(0))?;
-        let above = newest.unwrap_or(0).max(reserved).saturating_add(RESTORED_ABOVE.cast_signed());
+        let above = newest.unwrap_or(0).max(reserved).saturating_add(RESTORED_ABOVE.cast_signed()).max(least.cast_signed());
         connection.execute("UPDATE counters SET value = ?1 WHERE name = 'reserved'", [above])?;
         connection.execute_batch("DROP TABLE attachments;")?;
         Ok(attachments)
@@ -152,24 +158,25 @@ mod tests {
         let lost = set(&*store, "/k", "lost").await;
         assert!(backup(&place, &file, &[]).unwrap_err().to_string().contains("exists"));
 
-        assert!(matches!(restore(&file, &other, |_| Err(Error::Closed)), Err(Error::Closed)));
+        assert!(matches!(restore(&file, &other, 0, |_| Err(Error::Closed)), Err(Error::Closed)));
         let take = |back: &[Attachment]| {
             assert_eq!(back, attachments);
             Ok(())
         };
-        let revision = restore(&file, &other, take).unwrap();
+        let revision = restore(&file, &other, 0, take).unwrap();
         let restored = EmbeddedStore::open(&other, EmbeddedOptions::default()).unwrap();
         assert_eq!(restored.get("/k").await.unwrap().0.unwrap().value, "kept");
         assert!(revision > lost && restored.revision().await.unwrap() >= revision);
         // Who saw what is lost lists again; who saw only what is kept goes on.
         assert_eq!(compacted(restored.watch("/", lost).await).0, lost);
         assert_eq!(keys(&*restored, "/", Some(kept)).await.unwrap(), ["/k"]);
-        assert!(set(&*restored, "/k", "new").await > lost);
+        let newest = set(&*restored, "/k", "new").await;
+        assert!(newest > lost && restore(&file, &directory.path().join("c"), newest + 1, take).unwrap() > newest);
         drop(restored);
-        assert!(restore(&file, &other, take).unwrap_err().to_string().contains("holds a store already"));
+        assert!(restore(&file, &other, 0, take).unwrap_err().to_string().contains("holds a store already"));
         std::fs::rename(other.join(DATABASE_FILE), other.join(format!("{DATABASE_FILE}-wal"))).unwrap();
-        assert!(restore(&file, &other, take).unwrap_err().to_string().contains("holds a store already"));
-        assert!(matches!(restore(&file, &place, take), Err(Error::InUse(_))));
+        assert!(restore(&file, &other, 0, take).unwrap_err().to_string().contains("holds a store already"));
+        assert!(matches!(restore(&file, &place, 0, take), Err(Error::InUse(_))));
     }
 
     #[test]
@@ -177,10 +184,10 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let (file, place) = (directory.path().join("file"), directory.path().join("new"));
         std::fs::write(&file, vec![b'x'; 8192]).unwrap();
-        assert!(restore(&file, &place, |_| Ok(())).is_err());
+        assert!(restore(&file, &place, 0, |_| Ok(())).is_err());
         let foreign = directory.path().join("foreign");
         Connection::open(&foreign).unwrap().execute_batch("CREATE TABLE changes (x)").unwrap();
-        assert!(restore(&foreign, &place, |_| Ok(())).unwrap_err().to_string().contains("not a backup"));
+        assert!(restore(&foreign, &place, 0, |_| Ok(())).unwrap_err().to_string().contains("not a backup"));
         assert!(!place.join(DATABASE_FILE).exists());
         assert!(backup(&place, &directory.path().join("to"), &[]).unwrap_err().to_string().contains("is no store"));
     }
