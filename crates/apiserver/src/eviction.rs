@@ -77,16 +77,16 @@ impl Eviction<'_> {
             delete::check_preconditions(self.kind, self.name, options, pod)?;
             // Who looked at this Pod must not delete another one of its name.
             let exactly = DeleteOptions { uid: Some(meta::uid(pod).to_owned()), ..options.clone() };
-            if is_over(pod) {
-                // As long as it is.
+            if piecework_api::pod::says_ended(pod) {
+                // There is nothing to disrupt, as long as that is so.
                 let as_seen = DeleteOptions { resource_version: Some(meta::resource_version(pod).to_owned()), ..exactly };
                 match self.delete(&as_seen).await {
                     Err(Failure::Status(status)) if status.code == 409 => continue,
                     outcome => return outcome,
                 }
             }
-            // No budget counts what runs nothing yet.
-            let charge = if pod["status"]["phase"] == "Pending" { None } else { self.charge(pod).await? };
+            // No budget counts what runs nothing yet, or is going already.
+            let charge = if pod["status"]["phase"] == "Pending" || meta::deleting(pod) { None } else { self.charge(pod).await? };
             if options.dry_run {
                 return self.delete(&exactly).await;
             }
@@ -155,11 +155,6 @@ fn put(kind: &Kind, namespace: &str, seen: &Value, wanted: &Value) -> Outcome<Op
     let version = meta::resource_version(seen).parse().map_err(|_| Status::internal("a stored object without a version"))?;
     let key = keys::object(kind, Some(namespace), meta::name(seen));
     Ok(Op::Put { key: key.as_str().into(), expect: Expect::Revision(version), value: keys::encode(wanted)? })
-}
-
-/// It has ended or is going already: there is nothing to disrupt.
-fn is_over(pod: &Value) -> bool {
-    piecework_api::pod::says_ended(pod) || meta::deleting(pod)
 }
 
 fn selects(budget: &Value, pod: &Value) -> bool {
@@ -303,8 +298,5 @@ mod tests {
         assert!(may_ignore(&budget(enough.clone()), &pod("False", "Running")));
         assert!(!may_ignore(&budget(enough), &pod("True", "Running")));
         assert!(!may_ignore(&budget(json!({"observedGeneration": 2, "currentHealthy": 0, "desiredHealthy": 1})), &pod("False", "Running")));
-        for (phase, over) in [("Pending", false), ("Succeeded", true), ("Running", false)] {
-            assert_eq!(is_over(&pod("True", phase)), over, "{phase}");
-        }
     }
 }

@@ -68,6 +68,19 @@ async fn a_pending_pod_is_marked_too() {
 }
 
 #[tokio::test]
+async fn a_pod_that_is_going_is_marked_and_asks_no_budget() {
+    let server = server().await;
+    running(&server, "p").await;
+    let budget = json!({"apiVersion": "policy/v1", "kind": "PodDisruptionBudget", "metadata": {"name": "b"},
+        "spec": {"minAvailable": 1, "selector": {"matchLabels": {"app": "a"}}}});
+    server.post(BUDGETS, &budget).await.expect(201);
+    server.delete(&format!("{PODS}/p"), None).await.expect(200);
+    server.post(&format!("{PODS}/p/eviction"), &eviction("p")).await.expect(201);
+    let pod = server.get(&format!("{PODS}/p")).await.expect(200);
+    assert!(pod["status"]["conditions"].as_array().unwrap().iter().any(|condition| condition["type"] == "DisruptionTarget"), "{pod}");
+}
+
+#[tokio::test]
 async fn a_refused_eviction_costs_nothing() {
     let server = server().await;
     running(&server, "p").await;
