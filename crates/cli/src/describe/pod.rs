@@ -2,7 +2,7 @@
 
 use super::{
     job::joined,
-    template::{Live, containers, tolerations},
+    template::{Live, amounts, containers, tolerations},
     text::{Text, controlled_by, scalar, time},
     volumes::volumes,
 };
@@ -43,6 +43,10 @@ pub fn pod(pod: &Value, out: &mut Text) {
     addresses(status, out);
     if let Some(owner) = controlled_by(pod) {
         out.line(0, "Controlled By", owner);
+    }
+    if spec["resources"].is_object() {
+        out.raw(0, "Resources:");
+        amounts(1, &spec["resources"], out);
     }
     for (title, field, statuses) in [
         ("Init Containers", "initContainers", "initContainerStatuses"),

@@ -86,18 +86,23 @@ fn fields_of(container: &Value, status: Option<&Value>, pod: Option<&Value>, out
         out.line(0, "Ready", if status["ready"] == true { "True" } else { "False" });
         out.line(0, "Restart Count", status["restartCount"].as_i64().unwrap_or(0).to_string());
     }
-    for (title, field) in [("Limits", "limits"), ("Requests", "requests")] {
-        let amounts = pairs(&container["resources"][field]);
-        if !amounts.is_empty() {
-            out.raw(0, &format!("{title}:"));
-            for (name, amount) in amounts {
-                out.line(1, &name, amount);
-            }
-        }
-    }
+    amounts(0, &container["resources"], out);
     probes(container, out);
     environment(container, pod, out);
     mounts(container, out);
+}
+
+/// Limits and requests, of a container or of a whole Pod.
+pub fn amounts(depth: usize, resources: &Value, out: &mut Text) {
+    for (title, field) in [("Limits", "limits"), ("Requests", "requests")] {
+        let amounts = pairs(&resources[field]);
+        if !amounts.is_empty() {
+            out.raw(depth, &format!("{title}:"));
+            for (name, amount) in amounts {
+                out.line(depth + 1, &name, amount);
+            }
+        }
+    }
 }
 
 fn ports(container: &Value, out: &mut Text) {

@@ -134,7 +134,7 @@ fn cron_jobs_and_pods() {
     }
     let failed = json!({"metadata": {"name": "p", "namespace": "n"}, "spec": {"nodeName": "here", "containers": [{"name": "c", "image": "i",
             "env": [{"name": "A", "value": "b"}], "resources": {"limits": {"cpu": "1"}}, "volumeMounts": [{"name": "v", "mountPath": "/m", "readOnly": true}]}],
-            "volumes": [{"name": "v", "emptyDir": {}}]},
+            "resources": {"limits": {"memory": "1Gi"}}, "volumes": [{"name": "v", "emptyDir": {}}]},
         "status": {"phase": "Failed", "hostIP": "127.0.0.1", "containerStatuses": [{"name": "c", "restartCount": 2, "state": {"terminated": {"exitCode": 3, "reason": "Error"}}}]}});
     let mut out = Text::default();
     pod::pod(&failed, &mut out);
@@ -147,6 +147,7 @@ fn cron_jobs_and_pods() {
         "/m from v (ro)",
         "A:  b",
         "cpu:  1",
+        "Resources: Limits: memory: 1Gi Containers:",
         "Type: EmptyDir (a temporary directory that shares a pod's lifetime)",
         "SizeLimit: <unset>",
     ] {
