@@ -149,7 +149,10 @@ fn watch_cron_jobs(informers: &mut Informers, queue: &Workqueue<String>, control
                 Edit::Unusable(event) => controller.applier.tell(new, event),
             }
         }
-        Delta::Deleted(cron_job) => controller.written.forget(ownership::uid(&cron_job.metadata)),
+        Delta::Deleted(cron_job) => {
+            queue.cancel_delay(&object_key(&cron_job.metadata));
+            controller.written.forget(ownership::uid(&cron_job.metadata));
+        }
     });
 }
 

@@ -67,7 +67,10 @@ pub(crate) fn start(informers: &mut Informers, client: &Client, clock: &Arc<dyn 
 fn watch(informers: &mut Informers, queue: &Workqueue<String>) {
     let queue = queue.clone();
     informers.jobs.informer.add_handler(move |delta: &Delta<Job>| {
-        if !matches!(delta, Delta::Deleted(_)) && decide(delta.object(), Timestamp::MAX) != Decision::Keep {
+        if matches!(delta, Delta::Deleted(_)) {
+            // Its time may be a year ahead.
+            queue.cancel_delay(&object_key(&delta.object().metadata));
+        } else if decide(delta.object(), Timestamp::MAX) != Decision::Keep {
             queue.add(object_key(&delta.object().metadata));
         }
     });
