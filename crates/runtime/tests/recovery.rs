@@ -11,8 +11,10 @@ use std::{
     io::{BufRead, BufReader},
     path::{Path, PathBuf},
     process::{Child, Command, Stdio},
+    time::Duration,
 };
 
+use nix::mount::{MsFlags, mount, umount};
 use piecework_runtime::{
     ContainerState, Error, Mount, Runtime,
     linux::{LinuxRuntime, process::ProcessIdentity, records},
@@ -400,6 +402,31 @@ async fn what_a_crash_left_in_the_trash_is_cleared_at_the_next_start() {
     assert_eq!(third.run(&spec).await.0.exit_code, 0, "its cgroup was not taken away with the remains of its namesake");
     drop(node.runtime.clone());
     third.finish(&["gone", "again"]).await;
+}
+
+#[tokio::test]
+async fn what_could_not_be_cleared_is_tried_again_and_spares_its_namesake() {
+    needs_root!();
+    let node = Node::new("retry");
+    with_an_ended_container(&node, "p").await;
+    let (place, trash) = (node.root.join("runtime/live/sandboxes/p/obstacle"), node.root.join("runtime/live/trash"));
+    fs::create_dir(&place).unwrap();
+    mount(Some("tmpfs"), &place, Some("tmpfs"), MsFlags::empty(), None::<&str>).unwrap();
+    node.runtime.remove_sandbox("p").await.unwrap();
+    // That waits for the first try.
+    node.sandbox("p", true).await;
+    umount(&trash.join("p.0/obstacle")).unwrap();
+    let cleared = || fs::read_dir(&trash).unwrap().count() == 0;
+    for _ in (0..20).take_while(|_| !cleared()) {
+        tokio::time::pause();
+        tokio::time::advance(Duration::from_secs(1)).await;
+        tokio::time::resume();
+        // That waits for a try that has begun.
+        node.runtime.close_empty().await.unwrap();
+    }
+    assert!(cleared());
+    assert_eq!(node.run(&node.container("p", "late", &["true"])).await.0.exit_code, 0);
+    node.finish(&["p"]).await;
 }
 
 #[tokio::test]

@@ -9,24 +9,32 @@ use std::{
     net::Ipv4Addr,
     path::{Path, PathBuf},
     sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError},
+    time::Duration,
 };
 
 use super::{
     Shared,
     containers::{self, names},
-    live,
+    live, records,
     sandbox::{self, Machine},
 };
 use crate::{Error, error::Context as _};
 
 /// Removed sandboxes that may await clearing; a removal beyond that waits for one to be cleared.
 const MAX_WAITING: usize = 256;
+/// Until a clearing that failed is tried again; twice as long each time.
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+/// Further tries of one clearing, within about an hour. Then its address and its layers stay taken until the next start.
+const MAX_RETRIES: u32 = 12;
 
 /// What is left of one sandbox.
 struct Remains {
     id: String,
     directory: PathBuf,
     address: Option<Ipv4Addr>,
+    /// There is a sandbox with this id again, so the cgroup is that one's.
+    id_in_use: bool,
+    retries: u32,
 }
 
 /// The queue. One worker at most, only while there is something to do.
@@ -40,6 +48,8 @@ pub struct Trash {
 #[derive(Default)]
 struct State {
     waiting: VecDeque<Remains>,
+    /// Their clearing failed, and is tried again later.
+    put_off: Vec<Remains>,
     /// What the worker is at.
     current: Option<String>,
     worker: bool,
@@ -56,7 +66,9 @@ impl Trash {
 
     /// Returns when nothing of an earlier sandbox with this id is being cleared away: its cgroup has the same name. Blocks.
     pub fn settle(&self, id: &str) {
-        drop(self.wait_while(|state| state.current.as_deref() == Some(id) || state.waiting.iter().any(|remains| remains.id == id)));
+        let mut state =
+            self.wait_while(|state| state.current.as_deref() == Some(id) || state.waiting.iter().any(|remains| remains.id == id));
+        state.put_off.iter_mut().filter(|remains| remains.id == id).for_each(|remains| remains.id_in_use = true);
     }
 }
 
@@ -64,20 +76,43 @@ impl Shared {
     /// Moves a sandbox without processes aside, to be cleared away later. Blocks only when the queue is full.
     pub(super) fn throw_away(self: &Arc<Self>, id: &str, directory: &Path, address: Option<Ipv4Addr>) -> Result<(), Error> {
         let aside = move_aside(&self.directories.trash(), id, directory)?;
-        let mut state = self.trash.wait_while(|state| state.worker && state.waiting.len() >= MAX_WAITING);
-        state.waiting.push_back(Remains { id: id.to_owned(), directory: aside, address });
+        let state = self.trash.wait_while(|state| state.worker && state.waiting.len() >= MAX_WAITING);
+        self.enqueue(state, Remains { id: id.to_owned(), directory: aside, address, id_in_use: false, retries: 0 });
+        Ok(())
+    }
+
+    fn enqueue(self: &Arc<Self>, mut state: MutexGuard<'_, State>, remains: Remains) {
+        state.waiting.push_back(remains);
         let idle = !std::mem::replace(&mut state.worker, true);
         drop(state);
         if idle {
             let shared = self.clone();
-            // Called on a thread of the runtime's pool for blocking work, so there is a runtime.
+            // Called in a task or on a thread of the runtime's pool for blocking work, so there is a runtime.
             tokio::task::spawn_blocking(move || shared.clear_away());
         }
-        Ok(())
+    }
+
+    /// What failed may have lacked a descriptor, or have met a process that was slow to end.
+    fn put_off(self: &Arc<Self>, mut remains: Remains) {
+        // The address is set free right after the record has gone, and may be another Pod's by now.
+        remains.address = remains.address.filter(|_| remains.directory.join(records::SANDBOX).exists());
+        let (shared, directory, delay) = (Arc::downgrade(self), remains.directory.clone(), RETRY_DELAY * (1 << remains.retries));
+        remains.retries += 1;
+        self.trash.state().put_off.push(remains);
+        let due = tokio::time::Instant::now() + delay;
+        tokio::spawn(async move {
+            tokio::time::sleep_until(due).await;
+            let Some(shared) = shared.upgrade() else { return };
+            let mut state = shared.trash.state();
+            if let Some(index) = state.put_off.iter().position(|remains| remains.directory == directory) {
+                let remains = state.put_off.swap_remove(index);
+                shared.enqueue(state, remains);
+            }
+        });
     }
 
     /// Works until nothing is left.
-    fn clear_away(&self) {
+    fn clear_away(self: &Arc<Self>) {
         loop {
             let mut state = self.trash.state();
             state.current = None;
@@ -94,13 +129,20 @@ impl Shared {
                 }
                 return;
             };
-            if let Err(error) = clear_one(self.machine(), &remains, false) {
-                tracing::warn!(sandbox = remains.id, %error, "the remains of a removed sandbox are left until the next start");
+            match clear_one(self.machine(), &remains) {
+                Ok(()) => {}
+                Err(error) if remains.retries < MAX_RETRIES && remains.directory.exists() => {
+                    tracing::warn!(sandbox = remains.id, %error, "the remains of a removed sandbox are cleared away later");
+                    self.put_off(remains);
+                }
+                Err(error) => {
+                    tracing::warn!(sandbox = remains.id, %error, "the remains of a removed sandbox are left until the next start")
+                }
             }
         }
     }
 
-    /// Returns when all that was thrown away so far has been cleared away. Blocks.
+    /// Returns when all that was thrown away so far has been cleared away, or put off. Blocks.
     pub(super) fn wait_cleared(&self) {
         drop(self.trash.wait_while(|state| state.worker));
     }
@@ -111,19 +153,19 @@ pub fn recover(machine: Machine<'_>, kept: impl Fn(&str) -> bool) -> Result<(), 
     let trash = machine.directories.trash();
     for name in names(&trash)? {
         let id = name.rsplit_once('.').map_or(name.as_str(), |(id, _)| id).to_owned();
-        let in_use = kept(&id);
+        let id_in_use = kept(&id);
         // Its address was not counted as used by this process, so there is none to free.
-        if let Err(error) = clear_one(machine, &Remains { id, directory: trash.join(&name), address: None }, in_use) {
+        if let Err(error) = clear_one(machine, &Remains { id, directory: trash.join(&name), address: None, id_in_use, retries: 0 }) {
             tracing::warn!(name, %error, "the remains of a removed sandbox are left until the next start");
         }
     }
     Ok(())
 }
 
-fn clear_one(machine: Machine<'_>, remains: &Remains, id_in_use: bool) -> Result<(), Error> {
+fn clear_one(machine: Machine<'_>, remains: &Remains) -> Result<(), Error> {
     // Shims that have recorded the exit and are winding up.
-    containers::end_all(machine, &remains.directory, !id_in_use)?;
-    if id_in_use {
+    containers::end_all(machine, &remains.directory, !remains.id_in_use)?;
+    if remains.id_in_use {
         sandbox::discard(machine, &remains.directory, remains.address, None)
     } else {
         sandbox::tear_down(machine, &remains.id, &remains.directory, remains.address)

@@ -35,6 +35,7 @@ pub struct Supervised {
     child: Child,
     outputs: Vec<Output>,
     log: LogFile,
+    log_failed: bool,
     attachment: Attachment,
 }
 
@@ -57,7 +58,7 @@ impl Supervised {
     pub fn new(child: Child, streams: Connected, stdin_once: bool, log: LogFile, mut attachment: Attachment) -> Self {
         attachment.connect(streams.input, streams.terminal, stdin_once);
         let output = |(from, kind)| Output { from, records: Stream::new(if kind == Kind::Stderr { "stderr" } else { "stdout" }), kind };
-        Supervised { child, outputs: streams.outputs.into_iter().map(output).collect(), log, attachment }
+        Supervised { child, outputs: streams.outputs.into_iter().map(output).collect(), log, log_failed: false, attachment }
     }
 
     /// Passes on what can be read at once.
@@ -79,9 +80,11 @@ impl Supervised {
         }
     }
 
-    /// A full disk must not keep the container from being waited for; the shim's own log tells.
+    /// A full disk must not keep the container from being waited for; the shim's own log tells, once: it is on the same disk.
     fn flush(&mut self) {
-        if let Err(error) = self.log.flush() {
+        if let Err(error) = self.log.flush()
+            && !std::mem::replace(&mut self.log_failed, true)
+        {
             super::tell(format_args!("shim: write the log: {error}"));
         }
     }
