@@ -34,6 +34,7 @@ const CHECKS: &[(&str, Check)] = &[
     ("an image that is nowhere", missing_image),
     ("a command that is nowhere", missing_command),
     ("graceful end", graceful_end),
+    ("a deletion by force leaves a moment", forced_end),
     ("suspend and resume", suspend_and_resume),
     ("indexed with a fail index rule", fail_index),
     ("success policy", success_policy),
@@ -463,4 +464,20 @@ fn graceful_end(k: &Kubectl) {
     assert_eq!(lines.next().as_deref(), Some("asked"));
     follow.wait().unwrap();
     assert_eq!(pods(k, "polite").len(), 0);
+}
+
+fn forced_end(k: &Kubectl) {
+    let rules =
+        "  podFailurePolicy:\n    rules:\n    - action: FailJob\n      onExitCodes: {operator: In, values: [42]}\n  backoffLimit: 0\n";
+    k.apply(&job("forced", rules, "Never", "trap 'exit 42' TERM; echo ready; sleep 1000 & wait"));
+    k.wait("jsonpath={.status.ready}=1", "job/forced");
+    let pod = pods(k, "forced")[0]["metadata"]["name"].as_str().unwrap().to_owned();
+    let mut follow = k.command(&["logs", "-f", &pod]).stdout(Stdio::piped()).spawn().unwrap();
+    let mut lines = BufReader::new(follow.stdout.take().unwrap()).lines().map(Result::unwrap);
+    assert_eq!(lines.next().as_deref(), Some("ready"));
+    let deleted = k.output(&["delete", "pod", &pod, "--force"]);
+    assert!(deleted.status.success(), "{}", text(&deleted));
+    follow.wait().unwrap();
+    k.wait("condition=failed", "job/forced");
+    assert_eq!(conditions(k, "forced")[1].1, "PodFailurePolicy", "it was killed before it could end by itself");
 }

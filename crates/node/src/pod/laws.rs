@@ -145,6 +145,11 @@ impl World {
                     self.observed.apply(Observation::StopBegan { at: self.now });
                     continue;
                 }
+                PodAction::EndGraceAt(at) => {
+                    assert!(self.observed.grace_ends_at.is_none_or(|before| *at < before), "a grace period never gets longer");
+                    self.observed.apply(Observation::GraceEnds { at: *at });
+                    continue;
+                }
                 PodAction::BeginTermination { container, attempt, own_grace_seconds, .. } => {
                     let (container, attempt, own_grace_seconds) = (container.clone(), *attempt, *own_grace_seconds);
                     self.observed.apply(Observation::TerminationBegan { container, attempt, own_grace_seconds, at: self.now });
@@ -295,10 +300,10 @@ impl World {
 
     /// A sidecar of a stopping Pod is asked to end after the others, unless time is over.
     fn sidecars_wait(&self, container: &str) {
-        let (Some(pod), Some(since)) = (&self.pod, self.observed.stopping_since) else { return };
+        let (Some(_), Some(deadline)) = (&self.pod, self.observed.grace_ends_at) else { return };
         let Some((_, attempt)) = self.observed.containers[container].running() else { return };
         let alone = attempt.termination.as_ref().is_some_and(|termination| termination.own_grace_seconds.is_some());
-        if container.starts_with('s') && !alone && self.now < since.saturating_add(spec::grace(pod)).unwrap() {
+        if container.starts_with('s') && !alone && self.now < deadline {
             let others = |((name, _), state): (&(String, u32), &ContainerState)| {
                 matches!(state, ContainerState::Running { .. }) && (!name.starts_with('s') || name.as_str() > container)
             };

@@ -17,6 +17,10 @@ use super::step::{PodAction, Why, step};
 /// One word an action: `start i`, `pre-stop a`, `term a`, `kill a`, `probe a Liveness`, `wake 5`, …; what only notes something, and status
 /// writes, are left out.
 fn words(pod: &Pod, known: &Observed, now: i64) -> Vec<String> {
+    in_words(step(Some(pod), known, at(now)))
+}
+
+fn in_words(actions: Vec<PodAction>) -> Vec<String> {
     let word = |action| match action {
         PodAction::StartContainer { container, attempt: 0 } => Some(format!("start {container}")),
         PodAction::StartContainer { container, attempt } => Some(format!("restart {container} {attempt}")),
@@ -30,7 +34,7 @@ fn words(pod: &Pod, known: &Observed, now: i64) -> Vec<String> {
         PodAction::RemoveSandbox => Some("remove".into()),
         _ => None,
     };
-    step(Some(pod), known, at(now)).into_iter().filter_map(word).collect()
+    actions.into_iter().filter_map(word).collect()
 }
 
 fn known(names: &[&str], observations: Vec<Observation>) -> Observed {
@@ -120,6 +124,59 @@ fn a_sidecar_without_its_turn_gets_a_moment_after_the_grace_period() {
     known.apply(term("s", 30));
     assert_eq!(words(&pod, &known, 31), ["wake 32"]);
     assert_eq!(words(&pod, &known, 32), ["kill s"]);
+}
+
+/// Does what only notes something, and sends stop signals at once.
+fn follow(pod: Option<&Pod>, known: &mut Observed, now: i64) -> Vec<String> {
+    let actions = step(pod, known, at(now));
+    for action in &actions {
+        match action {
+            PodAction::BeginStop => known.apply(Observation::StopBegan { at: at(now) }),
+            PodAction::EndGraceAt(time) => known.apply(Observation::GraceEnds { at: *time }),
+            PodAction::BeginTermination { container, .. } => known.apply(began(container, None, now)),
+            PodAction::Terminate { container, .. } => known.apply(term(container, now)),
+            _ => {}
+        }
+    }
+    in_words(actions)
+}
+
+fn deleted(own_grace: i64, grace: i64) -> Pod {
+    let deletion = json!({"deletionTimestamp": "2023-11-14T22:13:50Z", "deletionGracePeriodSeconds": grace});
+    pod("Never", &["a"], json!({"metadata": deletion, "terminationGracePeriodSeconds": own_grace}))
+}
+
+#[test]
+fn a_second_wish_to_stop_counts_from_then_and_can_only_shorten() {
+    // (grace of the deletion that comes 100 s after the Pod's deadline, what follows)
+    for (grace, expected) in [(30, "wake 140"), (1, "wake 111"), (0, "kill a"), (250, "wake 310"), (600, "wake 310")] {
+        let late = pod("Never", &["a"], json!({"activeDeadlineSeconds": 10, "terminationGracePeriodSeconds": 300}));
+        let mut known = known(&["a"], vec![running("a", 0, 0)]);
+        assert_eq!(follow(Some(&late), &mut known, 10), ["term a"]);
+        assert_eq!(follow(Some(&late), &mut known, 11), ["wake 310"]);
+        assert_eq!(follow(Some(&deleted(300, grace)), &mut known, 110), [expected], "{grace}");
+        let record = Record::of(&known);
+        let mut restarted = observed(vec![running("a", 0, 0)]);
+        record.restore(&mut restarted);
+        assert_eq!(restarted.grace_ends_at, known.grace_ends_at);
+    }
+}
+
+#[test]
+fn a_forced_deletion_leaves_a_moment_unless_the_pod_wants_none() {
+    let live = known(&["a"], vec![running("a", 0, 0)]);
+    assert_eq!(words(&deleted(0, 0), &live, 5), ["kill a"]);
+    let (kept, mut known) = (deleted(30, 0), live.clone());
+    assert_eq!(follow(Some(&kept), &mut known, 5), ["term a"]);
+    assert_eq!(follow(Some(&kept), &mut known, 6), ["wake 7"]);
+    assert_eq!(follow(Some(&kept), &mut known, 7), ["kill a"]);
+
+    let mut known = live;
+    assert_eq!(follow(None, &mut known, 5), ["term a", "wake 7"], "also when no finalizer keeps the object");
+    assert_eq!(follow(None, &mut known, 6), ["wake 7"]);
+    assert_eq!(follow(None, &mut known, 7), ["remove"]);
+    known.apply(exited("a", 0, 143, 0, 6));
+    assert_eq!(follow(None, &mut known, 6), ["remove"], "nobody waits for what has ended");
 }
 
 #[test]

@@ -26,8 +26,10 @@ pub struct Observed {
     pub refused: Option<Refused>,
     /// The node asks it to leave: why.
     pub evicted: Option<Evicted>,
-    /// Since when the Pod as a whole is being stopped; its grace period counts from here.
+    /// Since when the Pod as a whole is being stopped.
     pub stopping_since: Option<Timestamp>,
+    /// When its grace period is over. A later wish to stop it can only bring this closer.
+    pub grace_ends_at: Option<Timestamp>,
     /// Files and logs were removed.
     pub discarded: bool,
     /// The node's address, which is that of Pods in its network.
@@ -212,6 +214,9 @@ pub enum Observation {
     StopBegan {
         at: Timestamp,
     },
+    GraceEnds {
+        at: Timestamp,
+    },
     TerminationBegan {
         container: String,
         attempt: u32,
@@ -248,6 +253,7 @@ impl Observed {
             refused: None,
             evicted: None,
             stopping_since: None,
+            grace_ends_at: None,
             discarded: false,
             host_ip: Ipv4Addr::LOCALHOST.into(),
         }
@@ -339,6 +345,7 @@ impl Observed {
             Observation::StopBegan { at } => {
                 self.stopping_since.get_or_insert(at);
             }
+            Observation::GraceEnds { at } => self.grace_ends_at = Some(at),
             Observation::TerminationBegan { container, attempt, own_grace_seconds, at } => {
                 if let Some(known) = self.attempt(container, attempt) {
                     known.termination.get_or_insert_with(|| Termination::new(at, own_grace_seconds));

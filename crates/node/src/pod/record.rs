@@ -16,6 +16,8 @@ pub struct Record {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     stopping_since: Option<Timestamp>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    grace_ends_at: Option<Timestamp>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
     evicted: Option<String>,
     /// That was for a limit of its own. Agents that did not write this took every eviction for a disruption.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -38,6 +40,7 @@ impl Record {
         let evicted = observed.evicted.as_ref();
         let mut record = Record {
             stopping_since: observed.stopping_since,
+            grace_ends_at: observed.grace_ends_at,
             evicted: evicted.map(|evicted| evicted.message.clone()),
             over_own_limit: evicted.is_some_and(|evicted| !evicted.by_pressure),
             attempts: BTreeMap::new(),
@@ -60,6 +63,7 @@ impl Record {
     /// A hook that was running when the agent went is run again: whether it came to its end is not known.
     pub fn restore(&self, observed: &mut Observed) {
         observed.stopping_since = self.stopping_since;
+        observed.grace_ends_at = self.grace_ends_at;
         observed.evicted = self.evicted.clone().map(|message| Evicted { message, by_pressure: !self.over_own_limit });
         for (name, attempts) in &self.attempts {
             let Some(container) = observed.containers.get_mut(name) else { continue };

@@ -42,6 +42,8 @@ pub enum PodAction {
     },
     /// Note that the Pod as a whole is being stopped from now on.
     BeginStop,
+    /// Note that the Pod's grace period is over at this time.
+    EndGraceAt(Timestamp),
     /// Note that this container is being ended from now on; what follows says how.
     BeginTermination {
         container: String,
@@ -132,7 +134,7 @@ fn look(desired: Option<&Pod>, observed: &Observed, now: Timestamp, silent: bool
     keep_earliest_wake(actions)
 }
 
-/// The object is gone: kill, clean, forget. No grace: whoever forced the deletion waived it.
+/// The object is gone: a moment for what runs, then kill, clean, forget.
 fn gone(observed: &Observed, now: Timestamp) -> Vec<PodAction> {
     let mut actions = Vec::new();
     if observed.live().any(|(_, _, attempt)| attempt.state == AttemptState::Starting)
@@ -147,7 +149,12 @@ fn gone(observed: &Observed, now: Timestamp) -> Vec<PodAction> {
                 actions.push(PodAction::Discard);
             }
         }
-        _ => remove_sandbox(observed, now, &mut actions),
+        Sandbox::Removing { .. } | Sandbox::RemoveFailed { .. } => remove_sandbox(observed, now, &mut actions),
+        _ => {
+            if !termination::last_moment(observed, now, &mut actions) {
+                remove_sandbox(observed, now, &mut actions);
+            }
+        }
     }
     actions
 }

@@ -23,7 +23,7 @@ struct Doomed<'a> {
     why: Why,
     /// When SIGKILL is due.
     deadline: Timestamp,
-    /// No grace at all: SIGKILL at once, no hook.
+    /// Its own grace period is 0: SIGKILL at once, no hook (API reference). A forced deletion is not that: it leaves a moment.
     at_once: bool,
     /// It may be signalled; else it waits for others.
     turn: bool,
@@ -43,7 +43,7 @@ pub fn stop_pod(pod: &Pod, observed: &Observed, now: Timestamp, actions: &mut Ve
         Some(_) => spec::grace(pod).min(SignedDuration::from_secs(EVICTION_GRACE_SECONDS)),
         None => spec::grace(pod),
     };
-    let deadline = later(observed.stopping_since.unwrap_or(now), grace);
+    let deadline = end_of_grace(observed, grace, now, actions);
     for (name, number, attempt) in observed.live() {
         let spec = spec::find_container(pod, name);
         let own = attempt.termination.as_ref().and_then(|termination| Some((termination.began_at, termination.own_grace_seconds?)));
@@ -55,12 +55,46 @@ pub fn stop_pod(pod: &Pod, observed: &Observed, now: Timestamp, actions: &mut Ve
             spec,
             why: Why::PodStops,
             deadline: own_deadline.map_or(deadline, |own| own.min(deadline)),
-            at_once: grace.is_zero() || own.is_some_and(|(_, seconds)| seconds == 0),
+            at_once: (grace.is_zero() && spec::own_grace_seconds(pod) == 0) || own.is_some_and(|(_, seconds)| seconds == 0),
             turn: !waits_for_others(pod_spec, observed, name),
             own_grace_seconds: None,
         };
         doomed.end(now, actions);
     }
+}
+
+/// Of a Pod whose object is gone: all that runs gets its stop signal and a moment, as from a kubelet. Out: whether that still lasts.
+pub fn last_moment(observed: &Observed, now: Timestamp, actions: &mut Vec<PodAction>) -> bool {
+    if observed.live().next().is_none() {
+        return false;
+    }
+    let deadline = end_of_grace(observed, SignedDuration::from_secs(LEAST_GRACE_SECONDS), now, actions);
+    if deadline <= now {
+        return false;
+    }
+    for (name, attempt, known) in observed.live() {
+        let container = name.to_owned();
+        if known.termination.is_none() {
+            let container = container.clone();
+            actions.push(PodAction::BeginTermination { container, attempt, own_grace_seconds: None, why: Why::PodStops });
+        }
+        if known.termination.as_ref().is_none_or(|termination| termination.signalled_at.is_none()) {
+            actions.push(PodAction::Terminate { container, attempt, id: known.id.clone() });
+        }
+    }
+    actions.push(PodAction::WakeAt(deadline));
+    true
+}
+
+/// Each wish to stop the Pod counts its grace period from when it is seen, and the one that ends first holds.
+fn end_of_grace(observed: &Observed, grace: SignedDuration, now: Timestamp, actions: &mut Vec<PodAction>) -> Timestamp {
+    // Earlier versions kept only the beginning.
+    let known = observed.grace_ends_at.or_else(|| observed.stopping_since.map(|since| later(since, grace)));
+    let deadline = known.unwrap_or(Timestamp::MAX).min(later(now, grace));
+    if observed.grace_ends_at != Some(deadline) {
+        actions.push(PodAction::EndGraceAt(deadline));
+    }
+    deadline
 }
 
 /// Containers that a failed probe or post-start hook ends while their Pod goes on.
@@ -150,9 +184,9 @@ impl Doomed<'_> {
             }
             None => actions.push(PodAction::WakeAt(self.deadline)),
             Some(sent) => {
-                // Whoever had to wait for a hook or for its turn gets a moment of its own.
+                // Whoever had to wait for a hook or for its turn, or had no time at all, gets a moment of its own.
                 let waited = hook.is_some() || self.spec.is_some_and(|spec| spec.restart_policy.as_deref() == Some("Always"));
-                let least = later(sent, SignedDuration::from_secs(if waited { LEAST_GRACE_SECONDS } else { 0 }));
+                let least = later(sent, SignedDuration::from_secs(if waited || self.deadline <= sent { LEAST_GRACE_SECONDS } else { 0 }));
                 let kill_at = self.deadline.max(least);
                 actions.push(if kill_at <= now { self.kill() } else { PodAction::WakeAt(kill_at) });
             }

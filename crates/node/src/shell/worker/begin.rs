@@ -30,6 +30,13 @@ use crate::shell::signal::{self, SIGKILL};
 use crate::shell::start::{self, Circumstances, Target};
 use crate::shell::{deletion, events, follow, hook, image, probe, records, refresh, sandbox};
 
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Signal {
+    /// SIGTERM, or the container's or image's own.
+    Polite,
+    Kill,
+}
+
 impl Worker {
     /// Out: `wake`, if the action is to look again at some time.
     pub(super) fn begin(
@@ -96,8 +103,11 @@ impl Worker {
                 }
                 self.observed.apply(Observation::StopBegan { at: now });
             }
-            (PodAction::BeginTermination { container, attempt, own_grace_seconds, why }, Some(pod)) => {
-                events::killing(&context, &pod, &container, why);
+            (PodAction::EndGraceAt(at), _) => self.observed.apply(Observation::GraceEnds { at }),
+            (PodAction::BeginTermination { container, attempt, own_grace_seconds, why }, pod) => {
+                if let Some(pod) = pod {
+                    events::killing(&context, &pod, &container, why);
+                }
                 self.observed.apply(Observation::TerminationBegan { container, attempt, own_grace_seconds, at: now });
             }
             (PodAction::RunPreStop { container, attempt, id }, Some(pod)) => {
@@ -109,8 +119,8 @@ impl Worker {
                     Observation::PreStop { container, attempt, hook }
                 });
             }
-            (PodAction::Terminate { container, attempt, id }, Some(pod)) => self.send_signal(Some(&pod), container, attempt, id, instant),
-            (PodAction::Kill { container, attempt, id }, _) => self.send_signal(None, container, attempt, id, instant),
+            (PodAction::Terminate { container, attempt, id }, _) => self.send_signal(Signal::Polite, container, attempt, id, instant),
+            (PodAction::Kill { container, attempt, id }, _) => self.send_signal(Signal::Kill, container, attempt, id, instant),
             (PodAction::RemoveSandbox, _) => {
                 self.observed.apply(Observation::SandboxRemoving);
                 *self.volumes.lock() = true;
@@ -185,16 +195,14 @@ impl Worker {
         }
     }
 
-    /// The polite signal when there is a Pod that may name it, else SIGKILL. Nothing happens while it is under way, or has to wait after a
-    /// failure.
-    fn send_signal(&mut self, polite: Option<&Arc<Pod>>, container: String, attempt: u32, id: String, instant: Instant) {
-        let key = format!("{id} {}", polite.is_none());
-        if self.signal.waits(instant) || !self.signalled.insert(key) {
+    /// Nothing happens while the signal is under way, or has to wait after a failure.
+    fn send_signal(&mut self, signal: Signal, container: String, attempt: u32, id: String, instant: Instant) {
+        if self.signal.waits(instant) || !self.signalled.insert((id.clone(), signal)) {
             return;
         }
         let context = Arc::clone(&self.context);
-        let specification = polite.and_then(|pod| spec::find_container(pod, &container)).cloned();
-        let kill = polite.is_none();
+        let specification = self.desired.last_seen().and_then(|pod| spec::find_container(pod, &container)).cloned();
+        let kill = signal == Signal::Kill;
         let image =
             self.observed.containers.get(&container).and_then(|known| known.attempts.get(&attempt)).map(|known| known.image.clone());
         self.making.spawn(async move {
@@ -232,6 +240,10 @@ impl Worker {
 
     /// Every running attempt is waited for, once.
     pub(super) fn follow_running(&mut self, pod: Option<&Arc<Pod>>) {
+        // A container may be started again for years.
+        let is_live = |id: &String| self.observed.live().any(|(_, _, attempt)| attempt.id == *id);
+        self.followed.retain(is_live);
+        self.signalled.retain(|(id, _)| is_live(id));
         let running: Vec<(String, u32, String, String, String)> = self
             .observed
             .live()

@@ -56,7 +56,7 @@ pub struct Worker {
     /// Results that needed no task.
     at_once: Vec<Done>,
     followed: BTreeSet<String>,
-    signalled: BTreeSet<String>,
+    signalled: BTreeSet<(String, begin::Signal)>,
     status: Gate,
     /// While it lasts, nothing is told of the Pod but its end.
     status_delay: StatusDelay,
