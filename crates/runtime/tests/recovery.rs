@@ -409,13 +409,13 @@ async fn what_could_not_be_cleared_is_tried_again_and_spares_its_namesake() {
     needs_root!();
     let node = Node::new("retry");
     with_an_ended_container(&node, "p").await;
-    let (place, trash) = (node.root.join("runtime/live/sandboxes/p/obstacle"), node.root.join("runtime/live/trash"));
+    let (place, trash) = (node.root.join("runtime/live/sandboxes/p/containers/p-c-0/obstacle"), node.root.join("runtime/live/trash"));
     fs::create_dir(&place).unwrap();
     mount(Some("tmpfs"), &place, Some("tmpfs"), MsFlags::empty(), None::<&str>).unwrap();
     node.runtime.remove_sandbox("p").await.unwrap();
     // That waits for the first try.
-    node.sandbox("p", true).await;
-    umount(&trash.join("p.0/obstacle")).unwrap();
+    with_an_ended_container(&node, "p").await;
+    umount(&trash.join("p.0/containers/p-c-0/obstacle")).unwrap();
     let cleared = || fs::read_dir(&trash).unwrap().count() == 0;
     for _ in (0..20).take_while(|_| !cleared()) {
         tokio::time::pause();
@@ -425,6 +425,7 @@ async fn what_could_not_be_cleared_is_tried_again_and_spares_its_namesake() {
         node.runtime.close_empty().await.unwrap();
     }
     assert!(cleared());
+    assert!(node.root.join("runtime/intents/p-c-0.json").exists(), "after a reboot it would run again");
     assert_eq!(node.run(&node.container("p", "late", &["true"])).await.0.exit_code, 0);
     node.finish(&["p"]).await;
 }

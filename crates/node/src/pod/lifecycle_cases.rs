@@ -169,6 +169,7 @@ fn a_forced_deletion_leaves_a_moment_unless_the_pod_wants_none() {
     let (kept, mut known) = (deleted(30, 0), live.clone());
     assert_eq!(follow(Some(&kept), &mut known, 5), ["term a"]);
     assert_eq!(follow(Some(&kept), &mut known, 6), ["wake 7"]);
+    assert_eq!(follow(None, &mut known.clone(), 6), ["wake 7"], "its finalizer goes meanwhile");
     assert_eq!(follow(Some(&kept), &mut known, 7), ["kill a"]);
 
     let mut known = live;

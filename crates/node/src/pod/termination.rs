@@ -68,7 +68,8 @@ pub fn last_moment(observed: &Observed, now: Timestamp, actions: &mut Vec<PodAct
     if observed.live().next().is_none() {
         return false;
     }
-    let deadline = end_of_grace(observed, SignedDuration::from_secs(LEAST_GRACE_SECONDS), now, actions);
+    // Beyond the grace period: that of a deletion by force is over at once, and a Job lets go of the object just after it.
+    let deadline = later(end_of_grace(observed, SignedDuration::ZERO, now, actions), SignedDuration::from_secs(LEAST_GRACE_SECONDS));
     if deadline <= now {
         return false;
     }

@@ -102,7 +102,8 @@ pub fn forget(files: &IntentFiles, sandbox: &Path, free: impl Fn(&Path, bool)) -
         let record = containers.join(id).join(records::CONTAINER);
         intents.extend(records::read(&record).context(|| format!("read {}", record.display()))?);
     }
-    let secluded = intents.iter().all(|intent| roots::is_secluded(&intent.sandbox.spec, &intent.spec));
+    // Of one that an earlier try has forgotten, nobody knows.
+    let secluded = intents.len() == ids.len() && intents.iter().all(|intent| roots::is_secluded(&intent.sandbox.spec, &intent.spec));
     for id in &ids {
         forget_one(files, &containers.join(id), id)?;
     }

@@ -12,9 +12,12 @@ use std::{
     time::Duration,
 };
 
+use piecework_removal::remove_tree;
+
 use super::{
     Shared,
     containers::{self, names},
+    directories::CONTAINERS,
     live, records,
     sandbox::{self, Machine},
 };
@@ -166,6 +169,13 @@ fn clear_one(machine: Machine<'_>, remains: &Remains) -> Result<(), Error> {
     // Shims that have recorded the exit and are winding up.
     containers::end_all(machine, &remains.directory, !remains.id_in_use)?;
     if remains.id_in_use {
+        // A container of the same id has the same intent, which must stay. The earlier one's root goes at the next start.
+        for id in names(&machine.directories.containers(&remains.id)?)? {
+            let earlier = remains.directory.join(CONTAINERS).join(id);
+            if earlier.exists() {
+                remove_tree(&earlier).context(|| format!("delete {}", earlier.display()))?;
+            }
+        }
         sandbox::discard(machine, &remains.directory, remains.address, None)
     } else {
         sandbox::tear_down(machine, &remains.id, &remains.directory, remains.address)
