@@ -43,7 +43,12 @@ pub async fn copy(from: &dyn Store, to: &dyn Store) -> Result<Copied, Error> {
         for batch in batches(&page.entries) {
             entries += batch.len();
             let put = |entry: &Entry| Op::Put { key: entry.key.clone(), expect: Expect::Absent, value: entry.value.clone() };
-            to.commit(Transaction { ops: batch.iter().map(put).collect(), relaxed: false }).await?;
+            to.commit(Transaction { ops: batch.iter().map(put).collect(), relaxed: false }).await.map_err(|error| {
+                match (error, batch) {
+                    (Error::TooLarge(why), [entry]) => Error::TooLarge(format!("{} has {} bytes: {why}", entry.key, entry.value.len())),
+                    (error, _) => error,
+                }
+            })?;
         }
         start = page.next;
         if start.is_none() {

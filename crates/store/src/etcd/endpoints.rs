@@ -3,6 +3,7 @@
 //! In: requests. Out: answers, or a failure that says whether the request may have reached a member. Never: tries a request twice by itself
 //! that is not a read.
 
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
@@ -45,6 +46,9 @@ pub(super) struct Endpoints {
     channels: Vec<Channel>,
     names: String,
     current: AtomicUsize,
+    has_certificate: bool,
+    /// Why nothing may be sent any more.
+    given_up: OnceLock<String>,
 }
 
 /// `http` without certificates is for members on this machine; everything else has TLS.
@@ -84,6 +88,8 @@ fn failed(status: &Status) -> Failed {
     }
     match status.code() {
         Code::ResourceExhausted if message.contains("too many requests") => Failed::NotSent(message),
+        // A member that is still joining; from etcd 3.6 on with this code.
+        Code::FailedPrecondition if message.contains("not supported for learner") => Failed::NotSent(message),
         Code::ResourceExhausted if message.contains("larger than max") => Failed::Refused(Error::TooLarge(message)),
         Code::InvalidArgument | Code::OutOfRange if message.contains("too large") => Failed::Refused(Error::TooLarge(message)),
         Code::InvalidArgument
@@ -134,7 +140,13 @@ impl Endpoints {
             return Err(Error::Backend("no etcd endpoint is named".into()));
         }
         let channels = options.endpoints.iter().map(|url| Ok(endpoint(url, options)?.connect_lazy())).collect::<Result<Vec<_>, Error>>()?;
-        Ok(Endpoints { channels, names: options.endpoints.join(","), current: AtomicUsize::new(0) })
+        let (names, has_certificate) = (options.endpoints.join(","), options.tls.client.is_some());
+        Ok(Endpoints { channels, names, current: AtomicUsize::new(0), has_certificate, given_up: OnceLock::new() })
+    }
+
+    /// Every further call fails with these words.
+    pub(super) fn give_up(&self, why: String) {
+        self.given_up.get_or_init(|| why);
     }
 
     /// For messages.
@@ -164,6 +176,9 @@ impl Endpoints {
         Q: Message + 'static,
         A: Message + Default + 'static,
     {
+        if let Some(why) = self.given_up.get() {
+            return Err(Failed::Refused(Error::Unavailable(why.clone())));
+        }
         let (number, mut grpc) = self.member();
         let attempt = async {
             grpc.ready().await.map_err(|error| Failed::NotSent(with_causes(&error)))?;
@@ -192,7 +207,9 @@ impl Endpoints {
                 Err(Failed::Compacted) => return Ok(None),
                 Err(Failed::Refused(error)) => return Err(error),
                 Err(Failed::NotSent(why) | Failed::Unknown(why)) if begun.elapsed() >= deadline => {
-                    return Err(Error::Unavailable(format!("etcd at {}: {why}", self.names)));
+                    let hung_up = self.has_certificate && ["connection closed", "broken pipe"].iter().any(|words| why.contains(words));
+                    let hint = if hung_up { " (has --etcd-cert expired? etcd says why it refuses one only in its own log)" } else { "" };
+                    return Err(Error::Unavailable(format!("etcd at {}: {why}{hint}", self.names)));
                 }
                 Err(_) => {
                     tries += 1;
@@ -263,7 +280,8 @@ mod tests {
     fn failures_say_what_may_have_happened() {
         // (status, what it means)
         type Row = (Status, fn(&Failed) -> bool);
-        let rows: [Row; 7] = [
+        let rows: [Row; 8] = [
+            (Status::failed_precondition("etcdserver: rpc not supported for learner"), |failed| matches!(failed, Failed::NotSent(_))),
             (Status::resource_exhausted("grpc: received message larger than max (2 vs. 1)"), |failed| {
                 matches!(failed, Failed::Refused(Error::TooLarge(_)))
             }),

@@ -57,13 +57,13 @@ pub(super) async fn load(shared: &Shared) -> Result<Position, Error> {
 
 /// The oldest revision whose state is known and whose changes since are not too many.
 async fn oldest(shared: &Shared) -> Result<i64, Error> {
-    let at = RangeRequest { revision: shared.created, ..get(shared.layout.newest()) };
+    let at = RangeRequest { revision: shared.format.create_revision, ..get(shared.layout.newest()) };
     let known: Option<RangeResponse> = shared.endpoints.read(wire::RANGE, at, OPEN_DEADLINE).await?;
     let base = match known {
-        Some(_) => shared.created,
+        Some(_) => shared.format.create_revision,
         None => compacted(shared).await?,
     };
-    Ok(base.max(present(shared).await? - i64::try_from(REPLAYED_REVISIONS).unwrap_or(i64::MAX)).max(shared.created))
+    Ok(base.max(present(shared).await? - i64::try_from(REPLAYED_REVISIONS).unwrap_or(i64::MAX)).max(shared.format.create_revision))
 }
 
 async fn present(shared: &Shared) -> Result<i64, Error> {
@@ -73,13 +73,18 @@ async fn present(shared: &Shared) -> Result<i64, Error> {
 
 /// The revision up to which etcd was compacted. It is told to a watch that begins before it.
 async fn compacted(shared: &Shared) -> Result<i64, Error> {
-    let create = WatchCreateRequest { key: shared.layout.newest(), start_revision: shared.created, ..WatchCreateRequest::default() };
+    let create =
+        WatchCreateRequest { key: shared.layout.newest(), start_revision: shared.format.create_revision, ..WatchCreateRequest::default() };
     let mut pause = Pause::new();
     for _ in 0..shared.endpoints.len() * 2 {
         if let Ok((number, mut answers)) = shared.endpoints.watch(create.clone()).await {
             while let Ok(Ok(Some(answer))) = timeout(ATTEMPT_TIMEOUT, answers.message()).await {
                 if answer.compact_revision > 0 {
                     return Ok(answer.compact_revision);
+                }
+                // The revision was not gone but still to come: etcd was set back.
+                if !answer.events.is_empty() {
+                    break;
                 }
             }
             shared.endpoints.leave(number);
@@ -123,7 +128,7 @@ fn next_page_entries(entries: usize, bytes: usize) -> i64 {
     i64::try_from(PAGE_BYTES * entries / bytes.max(1)).unwrap_or(i64::MAX).clamp(FEWEST_PAGE_ENTRIES, PAGE_ENTRIES)
 }
 
-/// Follows until dropped.
+/// Follows until dropped, or until the store is another one.
 pub(super) async fn follow(shared: Arc<Shared>, mut position: Position) {
     let (mut pause, mut patience) = (Pause::new(), STALL);
     loop {
@@ -139,8 +144,9 @@ pub(super) async fn follow(shared: Arc<Shared>, mut position: Position) {
                 }
                 pause.wait().await;
             }
-            End::Hole => match load(&shared).await {
-                Ok(loaded) => {
+            End::Hole => match load_again(&shared).await {
+                Ok(None) => return give_up(&shared),
+                Ok(Some(loaded)) => {
                     tracing::warn!(revision = loaded.next - 1, "changes in etcd were missed, everything was read again");
                     position = loaded;
                     if position.next == before {
@@ -154,6 +160,24 @@ pub(super) async fn follow(shared: Arc<Shared>, mut position: Position) {
             },
         }
     }
+}
+
+/// None: what etcd holds now is another store.
+async fn load_again(shared: &Shared) -> Result<Option<Position>, Error> {
+    let answer: Option<RangeResponse> = shared.endpoints.read(wire::RANGE, get(shared.format.key.to_vec()), READ_DEADLINE).await?;
+    match answer.unwrap_or_default().kvs.first() {
+        None => Err(Error::Unavailable(format!("etcd at {} holds no piecework store any more", shared.endpoints.names()))),
+        Some(format) if *format == shared.format => load(shared).await.map(Some),
+        Some(_) => Ok(None),
+    }
+}
+
+/// Its revisions and its authority are not those that this process knows, and it may be half a copy.
+fn give_up(shared: &Shared) {
+    let why = format!("etcd at {} holds another piecework store than before: restart this server", shared.endpoints.names());
+    tracing::error!("{why}");
+    shared.endpoints.give_up(why);
+    shared.memory.write().close();
 }
 
 /// How long the next watch may be silent. From far back the first answer takes long, whoever is asked: etcd looks through all that is

@@ -3,7 +3,7 @@
 //! In: the store's keys and revisions. Out: etcd's, and back. Never: a key outside of the prefix.
 //!
 //! ```text
-//! PREFIX format        version of this layout and the offset of revisions
+//! PREFIX format        version of this layout, the offset of revisions, and who made the store
 //! PREFIX newest        written by every transaction with its identifier; its revision is the newest one of the whole store
 //! PREFIX objects KEY   the values
 //! ```
@@ -28,9 +28,9 @@ pub(super) struct Layout {
     offset: u64,
 }
 
-/// The text of the format key.
-pub(super) fn format_text(offset: u64) -> String {
-    format!("piecework store\nversion {LAYOUT_VERSION}\noffset {offset}\n")
+/// The text of the format key. By its `maker` it differs from that of every other store.
+pub(super) fn format_text(offset: u64, maker: &str) -> String {
+    format!("piecework store\nversion {LAYOUT_VERSION}\noffset {offset}\nmade by {maker}\n")
 }
 
 /// The key that makes a prefix a store.
@@ -141,7 +141,7 @@ mod tests {
 
     #[test]
     fn keys_and_revisions_there_and_back() {
-        let layout = Layout::parse("/piecework/", format_text(1000).as_bytes()).unwrap();
+        let layout = Layout::parse("/piecework/", format_text(1000, "me").as_bytes()).unwrap();
         assert_eq!(layout, Layout::new("/piecework/", 1000));
         assert_eq!(layout.object("/core/pods/a/b"), b"/piecework/objects/core/pods/a/b");
         assert_eq!(layout.key(b"/piecework/objects/core/pods/a/b"), Some("/core/pods/a/b"));

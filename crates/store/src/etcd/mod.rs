@@ -44,7 +44,7 @@ use layout::Layout;
 use read_index::ReadIndex;
 use recent::RecentChanges;
 use shared::{Outcomes, Shared};
-use wire::{RangeResponse, TxnRequest, TxnResponse};
+use wire::{KeyValue, RangeResponse, TxnRequest, TxnResponse};
 use writer::Writer;
 
 /// A store in an etcd cluster. Any number of processes may have it open.
@@ -67,12 +67,13 @@ impl EtcdStore {
             return Err(Error::Backend(format!("the prefix {:?} in etcd must end with a slash", options.prefix)));
         }
         let endpoints = Endpoints::new(&options)?;
-        let (layout, created) = found_or_made(&endpoints, &options).await?;
+        let format = found_or_made(&endpoints, &options).await?;
+        let layout = Layout::parse(&options.prefix, &format.value)?;
         let memory = SharedMemory::new(Memory::new(0, 0, Vec::new()));
         let shared = Arc::new(Shared {
             endpoints,
             layout,
-            created,
+            format,
             memory,
             history: options.history(),
             clock: options.clock,
@@ -117,14 +118,14 @@ impl Drop for EtcdStore {
     }
 }
 
-/// The layout below the prefix and etcd's revision at which it was made.
-async fn found_or_made(endpoints: &Endpoints, options: &EtcdOptions) -> Result<(Layout, i64), Error> {
+/// The format key below the prefix.
+async fn found_or_made(endpoints: &Endpoints, options: &EtcdOptions) -> Result<KeyValue, Error> {
     let key = layout::format_key(&options.prefix);
     loop {
         let answer: Option<RangeResponse> = endpoints.read(wire::RANGE, layout::get(key.clone()), OPEN_DEADLINE).await?;
         let answer = answer.unwrap_or_default();
         if let Some(pair) = answer.kvs.first() {
-            return Ok((Layout::parse(&options.prefix, &pair.value)?, pair.create_revision));
+            return Ok(pair.clone());
         }
         if !options.make {
             return Err(Error::Backend(format!("there is no store below {}: see --etcd-prefix", options.prefix)));
@@ -134,7 +135,10 @@ async fn found_or_made(endpoints: &Endpoints, options: &EtcdOptions) -> Result<(
         let newest = Layout::new(&options.prefix, offset).newest();
         let request = TxnRequest {
             compare: vec![layout::unchanged(key.clone(), 0)],
-            success: vec![layout::put(key.clone(), layout::format_text(offset).into()), layout::put(newest, Bytes::new())],
+            success: vec![
+                layout::put(key.clone(), layout::format_text(offset, &options.instance).into()),
+                layout::put(newest, Bytes::new()),
+            ],
             failure: Vec::new(),
         };
         // Whoever made it, the next look finds it.
@@ -154,8 +158,10 @@ async fn compact_regularly(shared: Arc<Shared>) {
             memory.evict(&shared.history, shared.now(), 0);
             memory.compacted()
         };
-        if let Err(error) = follower::compact(&shared, shared.layout.etcd_revision(oldest)).await {
-            tracing::debug!(%error, "etcd was not compacted");
+        match follower::compact(&shared, shared.layout.etcd_revision(oldest)).await {
+            Ok(()) => {}
+            Err(error @ Error::Unavailable(_)) => tracing::debug!(%error, "etcd was not compacted"),
+            Err(error) => tracing::warn!(%error, "etcd refuses to be compacted, and grows until it is full"),
         }
     }
 }

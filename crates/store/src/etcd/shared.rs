@@ -13,6 +13,7 @@ use tokio::time::{Instant, timeout};
 use super::endpoints::Endpoints;
 use super::layout::Layout;
 use super::options::STALL;
+use super::wire::KeyValue;
 use crate::embedded::MonotonicClock;
 use crate::error::Error;
 use crate::history::HistoryLimits;
@@ -22,8 +23,8 @@ use crate::model::Revision;
 pub(super) struct Shared {
     pub endpoints: Endpoints,
     pub layout: Layout,
-    /// etcd's revision at which the store was made; nothing before it is of this store.
-    pub created: i64,
+    /// The format key as it was found. Nothing before the revision that made it is of this store.
+    pub format: KeyValue,
     pub memory: SharedMemory,
     pub history: HistoryLimits,
     pub clock: MonotonicClock,
