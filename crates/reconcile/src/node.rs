@@ -128,7 +128,7 @@ pub fn reconcile(seen: &[Seen], silence: SignedDuration, given_up: Option<Timest
         let standing = current.into_iter().filter(|taint| taint.effect == NO_EXECUTE && taints.contains(taint));
         // A controller that has just begun does not know for how long nobody listened: the node has its time to be heard.
         let standing: Vec<Taint> = standing.filter(|taint| !moves(taint) || seen.known >= silence).collect();
-        evict(&seen.pods, &standing, now, &mut plan);
+        evict(&seen.pods, &standing, &taints, now, &mut plan);
     }
     plan.again = plan.again.into_iter().chain(budget.again).min();
     plan
@@ -249,12 +249,12 @@ impl Budget {
 }
 
 /// Pods that have ended stay; the others leave when their tolerations do not cover the taints, or no longer.
-fn evict(all: &[Arc<Pod>], taints: &[Taint], now: Timestamp, plan: &mut Plan) {
-    if taints.is_empty() {
+fn evict(all: &[Arc<Pod>], standing: &[Taint], of_node: &[Taint], now: Timestamp, plan: &mut Plan) {
+    if standing.is_empty() {
         return;
     }
     for pod in all.iter().filter(|pod| pods::active(pod)) {
-        match leaves(pod, taints) {
+        match leaves(pod, standing, of_node) {
             Some(at) if at <= now => plan.steps.push(Step::Evict(ObjectRef::of(&pod.metadata))),
             Some(at) => plan.again = Some(plan.again.map_or(at, |again| again.min(at))),
             None => {}
@@ -264,18 +264,23 @@ fn evict(all: &[Arc<Pod>], taints: &[Taint], now: Timestamp, plan: &mut Plan) {
 
 /// When the Pod has to leave: at once by a taint that it does not tolerate, else at the first end of its tolerations, which begin when both
 /// the taint and the Pod are there. None: never.
-fn leaves(pod: &Pod, taints: &[Taint]) -> Option<Timestamp> {
+fn leaves(pod: &Pod, standing: &[Taint], of_node: &[Taint]) -> Option<Timestamp> {
     let tolerations = pod.spec.as_ref().and_then(|spec| spec.tolerations.as_deref()).unwrap_or_default();
+    let covering = |taint: &Taint| tolerations.iter().find(|toleration| toleration::tolerates(toleration, taint));
+    let added = |taint: &Taint| taint.time_added.as_ref().map_or(Timestamp::MIN, |time| time.0);
     let came = came(pod);
     let end = |taint: &Taint| {
-        let since = taint.time_added.as_ref().map_or(Timestamp::MIN, |time| time.0).max(came);
-        let Some(covering) = tolerations.iter().find(|toleration| toleration::tolerates(toleration, taint)) else {
-            return Some(Timestamp::MIN);
-        };
+        let mut since = added(taint).max(came);
+        // The taint may have the time of the one that it has replaced. Under that no time ran for a Pod that tolerates it for ever.
+        let other = Taint { key: if taint.key == NOT_READY { UNREACHABLE } else { NOT_READY }.into(), ..taint.clone() };
+        if moves(taint) && covering(&other).is_some_and(|toleration| toleration.toleration_seconds.is_none()) {
+            since = of_node.iter().filter(|twin| twin.key == taint.key).map(added).fold(since, Timestamp::max);
+        }
+        let Some(covering) = covering(taint) else { return Some(Timestamp::MIN) };
         let seconds = covering.toleration_seconds?;
         Some(since.checked_add(SignedDuration::from_secs(seconds.max(0))).unwrap_or(Timestamp::MAX))
     };
-    taints.iter().filter_map(end).min()
+    standing.iter().filter_map(end).min()
 }
 
 /// Since when the Pod is on its node.

@@ -104,6 +104,18 @@ fn tolerations_go_on_when_one_taint_takes_the_place_of_the_other() {
 }
 
 #[test]
+fn time_under_a_taint_that_is_tolerated_for_ever_does_not_count() {
+    let swapped = json!([taint("unreachable", "NoSchedule", 600), taint("unreachable", "NoExecute", 0)]);
+    let tolerates =
+        |key: &str, seconds| json!({"key": format!("node.kubernetes.io/{key}"), "operator": "Exists", "tolerationSeconds": seconds});
+    for (not_ready, again) in [(Some(300), None), (None, Some(900))] {
+        let pod = pod("Running", json!([tolerates("not-ready", not_ready), tolerates("unreachable", Some(300))]));
+        let plan = reconcile(&[seen(node("n", "Unknown", swapped.clone()), 400, vec![pod]), other()], SILENCE, None, at(601));
+        assert_eq!((texts(&plan).is_empty(), plan.again), (again.is_some(), again.map(at)), "{not_ready:?}");
+    }
+}
+
+#[test]
 fn tolerations_say_when_a_pod_leaves() {
     let both = json!([taint("unreachable", "NoSchedule", 0), taint("unreachable", "NoExecute", 0)]);
     let tolerates = |seconds: Option<i64>| json!({"key": "node.kubernetes.io/unreachable", "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": seconds});
@@ -245,7 +257,7 @@ proptest! {
             }
             for seen in &mut all {
                 let taints: Vec<Taint> = current(&seen.node).into_iter().filter(|taint| taint.effect == NO_EXECUTE).collect();
-                let leaving = !taints.is_empty() && leaves(&seen.pods[0], &taints).is_some_and(|at| at <= now);
+                let leaving = !taints.is_empty() && leaves(&seen.pods[0], &taints, &taints).is_some_and(|at| at <= now);
                 if leaving {
                     Arc::make_mut(&mut seen.pods[0]).metadata.deletion_timestamp = Some(Time(now));
                 }
