@@ -40,6 +40,8 @@ pub const RETRY_BASE: Duration = Duration::from_secs(1);
 pub const RETRY_CAP: Duration = Duration::from_secs(60);
 /// Until an old Job of a CronJob that could not be deleted is tried again.
 pub const CRON_HISTORY_RETRY: Duration = Duration::from_secs(10);
+/// Refused deletions of old Jobs after which one sync of a CronJob tries no more: each run may add one, and waits for them all.
+pub const CRON_HISTORY_FAILURES: usize = 8;
 /// First delay after a conflict in the garbage collector and the namespace controller, whose caches only have to catch up.
 pub const CATCH_UP_BASE: Duration = Duration::from_millis(20);
 /// A node that was not heard of for so long is unknown (upstream's default).

@@ -5,6 +5,7 @@
 
 use super::written::Written;
 use crate::{
+    limits::CRON_HISTORY_FAILURES,
     metrics::Metrics,
     writes::{self, Done, namespace_terminating, parameters, said},
 };
@@ -19,13 +20,21 @@ use piecework_reconcile::{
     cron::{Event, Plan, Stage, Start, child},
     ownership::{self, ObjectRef},
 };
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering},
+    },
+    time::Duration,
+};
 
 pub struct Applier {
     client: Client,
     recorder: Recorder,
     written: Written,
     metrics: Arc<Metrics>,
+    /// Of old Jobs, so far.
+    failed_deletions: AtomicUsize,
 }
 
 /// One plan on its way.
@@ -39,7 +48,7 @@ struct Run<'a> {
 
 impl Applier {
     pub fn new(client: Client, recorder: Recorder, written: Written, metrics: Arc<Metrics>) -> Self {
-        Applier { client, recorder, written, metrics }
+        Applier { client, recorder, written, metrics, failed_deletions: AtomicUsize::new(0) }
     }
 
     pub fn tell(&self, cron_job: &CronJob, event: Event) {
@@ -72,16 +81,7 @@ impl Applier {
                         run.delete(&job).await?;
                     }
                 }
-                Stage::DeleteHistory(jobs) => {
-                    for job in jobs {
-                        let Err(error) = run.delete(&job).await else { continue };
-                        is_history_left = true;
-                        // A webhook that does not answer would take its time for each of them, before the run.
-                        if is_transient(&error) {
-                            break;
-                        }
-                    }
-                }
+                Stage::DeleteHistory(jobs) => is_history_left = !run.delete_history(jobs).await,
                 Stage::Start(start) => run.start(*start).await?,
             }
         }
@@ -112,6 +112,24 @@ impl Run<'_> {
             }
         }
         Ok(())
+    }
+
+    /// Out: whether all are gone.
+    async fn delete_history(&self, mut jobs: Vec<ObjectRef>) -> bool {
+        // Elsewhere after each failure: those that must stay are not to shield the others.
+        let first = self.applier.failed_deletions.load(Ordering::Relaxed).checked_rem(jobs.len()).unwrap_or(0);
+        jobs.rotate_left(first);
+        let mut failures = 0;
+        for job in jobs {
+            let Err(error) = self.delete(&job).await else { continue };
+            failures += 1;
+            // A webhook that does not answer would take its time for each of them, before the run.
+            if is_transient(&error) || failures == CRON_HISTORY_FAILURES {
+                break;
+            }
+        }
+        self.applier.failed_deletions.fetch_add(failures, Ordering::Relaxed);
+        failures == 0
     }
 
     async fn start(&mut self, start: Start) -> Result<(), Error> {
