@@ -120,13 +120,13 @@ pub async fn wait(context: &Context, options: WaitOptions) -> Result<(), Failure
         return Err(Failure::usage("no matching resources found"));
     }
     let mut failures = Vec::new();
-    let deadline = tokio::time::Instant::now() + limit;
+    let begun = tokio::time::Instant::now();
     for object in &selected {
         let title = format!("{}/{}", object.resource.plural, object.name);
         let result = if limit.is_zero() {
             check_once(context, object, &goal).await
         } else {
-            match tokio::time::timeout_at(deadline, until(context, object, &goal)).await {
+            match tokio::time::timeout(limit.saturating_sub(begun.elapsed()), until(context, object, &goal)).await {
                 Ok(result) => result,
                 Err(_) => Err(Failure::usage(format!("timed out waiting for the condition on {title}"))),
             }

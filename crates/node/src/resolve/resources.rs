@@ -21,6 +21,8 @@ const LEAST_SHARES: i64 = 2;
 /// CFS period of the quota: 100 ms; a thousandth of a CPU is 100 µs of it. The kernel takes no quota below 1 ms.
 const QUOTA_MICROS_PER_MILLI: i64 = 100;
 const LEAST_QUOTA_MICROS: i64 = 1000;
+/// Nor one above this, as that of `500M` where `500m` was meant.
+const MOST_QUOTA_MICROS: i64 = (1 << 44) - 1;
 /// The PriorityClass of Pods without which a node does not work.
 const NODE_CRITICAL: &str = "system-node-critical";
 /// `oom_score_adj` of containers that die last.
@@ -175,7 +177,7 @@ fn shares(milli: i64) -> u64 {
 }
 
 fn quota(milli: i64) -> i64 {
-    milli.saturating_mul(QUOTA_MICROS_PER_MILLI).max(LEAST_QUOTA_MICROS)
+    milli.saturating_mul(QUOTA_MICROS_PER_MILLI).clamp(LEAST_QUOTA_MICROS, MOST_QUOTA_MICROS)
 }
 
 /// A sidecar dies no earlier than the app container that would die last; what the node cannot do without dies last, whatever it asks for.
@@ -227,6 +229,7 @@ mod tests {
             (json!({}), 2, None, None, 1000),
             (json!({"requests": {"cpu": "100m"}}), 102, None, None, 999),
             (json!({"limits": {"cpu": "500m"}}), 512, Some(50_000), None, 999),
+            (json!({"requests": {"cpu": "1"}, "limits": {"cpu": "500M"}}), 1024, Some(MOST_QUOTA_MICROS), None, 999),
             (json!({"limits": {"cpu": "1m"}}), 2, Some(1000), None, 999),
             (json!({"limits": {"cpu": "1", "memory": "256Mi"}}), 1024, Some(100_000), Some(256 << 20), -997),
             (json!({"requests": {"cpu": "1", "memory": "256Mi"}, "limits": {"memory": "512Mi"}}), 1024, None, Some(512 << 20), 750),
