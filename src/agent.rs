@@ -1,7 +1,7 @@
 //! `piecework agent`: this machine as one more node of a server elsewhere.
 //!
 //! In: options, a bootstrap token for the first time. Out: a `ready` line on stdout, then Pods that run here, until a signal. Never: stops
-//! containers. They outlive the agent, and the next start finds them.
+//! containers when it ends. They outlive the agent, and the next start finds them.
 
 use std::{
     convert::Infallible,
@@ -32,7 +32,8 @@ pub async fn main(options: AgentOptions) -> anyhow::Result<()> {
     // Before anything is asked of the server: two agents in one directory would be one node twice.
     let _lock = node_directory::lock(&state).await?;
     let wish = &options.node;
-    node_directory::claim(&state, &node_directory::Owner { node: &name, cluster: "", runtime: &wish.runtime })?;
+    let owner = node_directory::Owner { node: &name, cluster: "", runtime: &wish.runtime };
+    node_directory::check(&state, &owner)?;
     let containers =
         Containers::open(&wish.runtime, &state, &state.join("images"), wish.mirrors(), wish.allow_host_image, wish.cni()).await?;
 
@@ -41,6 +42,8 @@ pub async fn main(options: AgentOptions) -> anyhow::Result<()> {
         () = signals::raised(&mut shutdown) => return Ok(()),
         joined = join(&options, server, &name, &state, clock.clone()) => joined?,
     };
+    // Only now: a name that the server does not let in must not be kept for the next start.
+    node_directory::claim(&state, &owner)?;
     let (registered, known) = oneshot::channel();
     let node_options = node_options(&options, &name, &state, &joined, registered)?;
     let Joined { membership, address, .. } = joined;

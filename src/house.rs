@@ -200,10 +200,16 @@ impl House {
     /// Resolves only when a part has ended by itself, with the reason: a house without one of its parts must not go on in silence.
     pub async fn broken(&mut self) -> anyhow::Error {
         let agent = async {
-            match self.agent.as_mut() {
-                Some(task) => ended(task.await),
-                None => std::future::pending().await,
+            if let Some(task) = self.agent.as_mut() {
+                let end = task.await;
+                self.agent = None;
+                match end {
+                    // The other nodes still need their server.
+                    Ok(Err(error @ piecework_node::Error::Superseded(_))) => tracing::error!("no Pods run here any more: {error}"),
+                    end => return ended(end),
+                }
             }
+            std::future::pending().await
         };
         let controllers = async {
             match self.controllers.as_mut() {

@@ -36,29 +36,43 @@ pub struct Owner<'a> {
     pub runtime: &'a RuntimeChoice,
 }
 
-/// Notes the owner. Call it with the lock.
+impl Owner<'_> {
+    fn runtime(&self, state: &Path) -> String {
+        match self.runtime {
+            // It notices by itself when it was moved.
+            RuntimeChoice::Own => "embedded".to_owned(),
+            RuntimeChoice::Cri(_) => format!("cri, in {:?}", state.as_os_str()),
+        }
+    }
+}
+
+/// Whether the directory may be this owner's. Call it with the lock.
 ///
 /// # Errors
 /// One line that says whose the directory is, and what to do.
-pub fn claim(state: &Path, owner: &Owner<'_>) -> anyhow::Result<()> {
-    let runtime = match owner.runtime {
-        // It notices by itself when it was moved.
-        RuntimeChoice::Own => "embedded".to_owned(),
-        RuntimeChoice::Cri(_) => format!("cri, in {:?}", state.as_os_str()),
-    };
-    let (path, before) = (state.join(OWNER), recorded(state));
-    let whose = match before.lines().collect::<Vec<_>>()[..] {
+pub fn check(state: &Path, owner: &Owner<'_>) -> anyhow::Result<()> {
+    let whose = match recorded(state).lines().collect::<Vec<_>>()[..] {
         [node, ..] if node != owner.node => Some(format!("the node {node}: start with --node-name {node}")),
         [_, cluster, _] if cluster != owner.cluster => Some("another cluster: start as before (--store, --etcd-prefix)".to_owned()),
-        [_, _, other] if other != runtime => Some(format!("another runtime ({other}): start as before (--runtime) and delete them")),
-        [] => None,
-        _ => return Ok(()),
+        [_, _, other] if other != owner.runtime(state) => {
+            Some(format!("another runtime ({other}): start as before (--runtime) and delete them"))
+        }
+        _ => None,
     };
     if let Some(whose) = whose.filter(|_| has_pods(state)) {
-        bail!("{} holds Pods of {whose}, or remove {} to give them up", state.display(), path.display());
+        bail!("{} holds Pods of {whose}, or remove {} to give them up", state.display(), state.join(OWNER).display());
     }
+    Ok(())
+}
+
+/// Notes the owner, after the same `check`.
+pub fn claim(state: &Path, owner: &Owner<'_>) -> anyhow::Result<()> {
+    check(state, owner)?;
+    let (path, text) = (state.join(OWNER), format!("{}\n{}\n{}\n", owner.node, owner.cluster, owner.runtime(state)));
     // Not synced, as every `piecework run` comes here: without it the next start only checks less.
-    if let Err(error) = fs::write(&path, format!("{}\n{}\n{runtime}\n", owner.node, owner.cluster)) {
+    if recorded(state) != text
+        && let Err(error) = fs::write(&path, text)
+    {
         tracing::warn!(%error, "{} was not written", path.display());
     }
     Ok(())

@@ -87,6 +87,7 @@ fn two_agents() {
     killed(&k, &mut two);
     cut_off(&k, &one);
     deleted(&k);
+    superseded(&k, &mut one);
     assert!(!one.log().contains("panicked") && !two.log().contains("panicked") && !server.log().contains("panicked"));
 
     server.empty();
@@ -293,6 +294,17 @@ fn deleted(k: &Kubectl) {
     let what = ["nodes", "--field-selector=metadata.name=two"];
     let back = k.watch_until(&what, "{.metadata.uid} {.spec.podCIDR}", |line| !line.starts_with(&uid) && line.ends_with(&range));
     assert!(back.is_some(), "node two is back without {range}");
+}
+
+/// Another agent has taken the Node, and runs its Pods: they must not run twice.
+fn superseded(k: &Kubectl, one: &mut Machine) {
+    k.apply(&service("twice", &marker(4), &prefers("one")));
+    let (_, before) = only_pod(k, "twice", "one", &marker(4));
+    k.ok(&["annotate", "--overwrite", "node", "one", "piecework.dev/agent=a clone"]);
+    await_end(before, "the container of a node that is another agent's");
+    assert_eq!(one.await_agent(), Some(1));
+    k.ok(&["annotate", "node", "one", "piecework.dev/agent-"]);
+    one.start_agent(&[]);
 }
 
 /// The agent that came back removes the Pod that was given up, which counts once.

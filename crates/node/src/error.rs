@@ -11,7 +11,9 @@ pub enum Error {
     Directory { path: PathBuf, source: io::Error },
     #[error("listen on {place} for the API server's calls: {source} (choose with --node-ip and --port)")]
     Listen { place: SocketAddr, source: io::Error },
-    #[error("another agent has become node {0} while this one was silent: give one of them another --node-name")]
+    #[error(
+        "another agent has become node {0} while this one was silent, so its containers here were ended: give one of them another --node-name"
+    )]
     Superseded(String),
     #[error("cannot read the record of containers: {0}")]
     Containers(#[from] piecework_runtime::Error),

@@ -155,7 +155,13 @@ pub async fn run(
         never = collected, if keeps_house => match never {},
         never = keeper.watch(), if keeps_house => match never {},
         // Without a farewell: the Node is the other one's.
-        superseded = heartbeat.run(node.clone()) => return Err(superseded),
+        superseded = heartbeat.run(node.clone()) => {
+            // So are its Pods: nobody would ever end what runs of them here.
+            if let Err(error) = drain(&*context.runtime).await {
+                tracing::warn!(%error, "containers of a node that is another agent's now are left");
+            }
+            return Err(superseded);
+        }
         never = server::serve(listener, options.tls, router) => match never {},
     };
     heartbeat.farewell(&node).await;
