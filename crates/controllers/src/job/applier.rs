@@ -281,8 +281,12 @@ impl Run<'_> {
             let count = failed.len();
             created += now.len() - count;
             self.applier.metrics.pods_created(reason, (now.len() - count) as u64, count as u64);
+            let doubted = failed.iter().filter(|error| may_have_happened(error)).count();
             if let Some(error) = failed.into_iter().next() {
-                self.learn(Fact::CreationsFailed { count: asked(count + later.len()) });
+                self.learn(Fact::CreationsFailed { count: asked(count - doubted + later.len()) });
+                if doubted > 0 {
+                    self.learn(Fact::CreationsInDoubt { count: asked(doubted), at: self.applier.clock.now() });
+                }
                 if namespace_terminating(&error) {
                     return Err(ApplyError::NamespaceTerminating);
                 }
@@ -295,6 +299,14 @@ impl Run<'_> {
             rest = later;
         }
         Ok(())
+    }
+}
+
+/// No answer has come, or that of somebody who got none: a gateway, or a server from its store.
+fn may_have_happened(error: &kube::Error) -> bool {
+    match error {
+        kube::Error::Api(status) => matches!(status.code, 502 | 504) || (status.code == 500 && status.message.contains("etcdserver:")),
+        _ => true,
     }
 }
 

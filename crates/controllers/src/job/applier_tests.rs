@@ -184,6 +184,22 @@ async fn a_finalizer_that_may_not_go_keeps_back_the_status_but_no_pod() {
     }
 }
 
+#[tokio::test]
+async fn a_creation_that_may_have_happened_is_waited_for() {
+    for (code, message, doubted) in [(504, "timeout", 1), (500, "etcdserver: request timed out", 1), (500, "failed calling webhook", 0)] {
+        let (router, _directory) = api_server().await;
+        let client =
+            refusing_pods(router, json!({"kind": "Status", "apiVersion": "v1", "status": "Failure", "code": code, "message": message}));
+        let job = create_job(&client).await;
+        let uid = ownership::uid(&job.metadata);
+        let (applier, _, memory) = applier(&client, frozen_cache(&client).await);
+        memory.of(uid);
+        let plan = Plan { stages: vec![Stage::CreatePods(vec![template::pod(&job).unwrap(); 3])], ..Plan::default() };
+        applier.apply(&job, plan).await.unwrap_err();
+        assert_eq!((memory.of(uid).creations, memory.of(uid).doubted), (0, doubted), "{message}");
+    }
+}
+
 /// spec/jobs.md 4.13: a manual selector may be empty, and then nothing gives the Pods a label.
 #[tokio::test]
 async fn pods_without_labels_are_not_created() {

@@ -11,6 +11,8 @@ use std::collections::BTreeSet;
 
 /// After this long an expectation that was not met is taken as lost (spec/jobs.md appendix B).
 pub const EXPECTATION_TIMEOUT: SignedDuration = SignedDuration::from_mins(5);
+/// How long the cache has to show a Pod whose creation got no answer, before another one is made. Upstream makes it at once.
+pub const DOUBT_TIMEOUT: SignedDuration = SignedDuration::from_secs(10);
 /// First back-off delay; doubles per consecutive failure (seed: 10s, 20s, 40s ...).
 pub const BACKOFF_BASE: SignedDuration = SignedDuration::from_secs(10);
 /// Default cap of the back-off delay (seed: six minutes; upstream: ten).
@@ -53,6 +55,8 @@ pub struct Known {
     pub backoff: BackoffRecord,
     /// Creations asked for and not yet seen in the cache.
     pub creations: u32,
+    /// Further ones that may or may not have happened.
+    pub doubted: u32,
     /// The API server refused a creation of the last ones that were asked for.
     pub refused: bool,
     /// A quota had no room for the last Pods: until then none is created. Kept by the shell, which hears of room.
@@ -83,6 +87,11 @@ pub enum Fact {
     /// The API server refused a creation, or it was not sent after all.
     CreationsFailed {
         count: u32,
+    },
+    /// Creations got no answer that says whether they have happened.
+    CreationsInDoubt {
+        count: u32,
+        at: Timestamp,
     },
     DeletionAsked {
         pod_uid: String,
@@ -126,7 +135,14 @@ impl Known {
                 self.creations += count;
                 self.refused = false;
             }
-            Fact::PodSeen => self.creations = self.creations.saturating_sub(1),
+            Fact::PodSeen if self.creations > 0 => self.creations -= 1,
+            Fact::PodSeen => self.doubted = self.doubted.saturating_sub(1),
+            Fact::CreationsInDoubt { count, at } => {
+                // The cache may have shown them already.
+                self.doubted = count.min(self.creations);
+                self.creations -= self.doubted;
+                self.expected_since = Some(at);
+            }
             Fact::CreationsFailed { count } => {
                 self.creations = self.creations.saturating_sub(count);
                 self.refused = true;
@@ -163,6 +179,7 @@ impl Known {
 
     /// What was given up is forgotten, or else every later request would wait for it anew.
     fn expect_from(&mut self, at: Timestamp) {
+        self.doubted = 0;
         if self.expected_since.replace(at).is_some_and(|since| at.duration_since(since) >= EXPECTATION_TIMEOUT) {
             self.creations = 0;
             self.deletions.clear();
@@ -185,10 +202,12 @@ impl Known {
         if self.is_behind(job) {
             return Some(now.saturating_add(EXPECTATION_TIMEOUT).unwrap_or(Timestamp::MAX));
         }
-        if self.creations == 0 && self.deletions.is_empty() {
-            return None;
-        }
-        let until = self.expected_since?.saturating_add(EXPECTATION_TIMEOUT).unwrap_or(Timestamp::MAX);
+        let timeout = match self.creations > 0 || !self.deletions.is_empty() {
+            true => EXPECTATION_TIMEOUT,
+            false if self.doubted > 0 => DOUBT_TIMEOUT,
+            false => return None,
+        };
+        let until = self.expected_since?.saturating_add(timeout).unwrap_or(Timestamp::MAX);
         (until > now).then_some(until)
     }
 }
@@ -278,5 +297,19 @@ mod tests {
         assert!(known.waits_until(&job, at(0)).is_some());
         job.metadata.resource_version = Some("10".into());
         assert_eq!(known.waits_until(&job, at(0)), None);
+    }
+
+    #[test]
+    fn a_creation_without_an_answer_is_waited_for_briefly() {
+        let at = |second| Timestamp::UNIX_EPOCH + SignedDuration::from_secs(second);
+        // (of two Pods, of which one is in doubt: seen before that is known, seen after; until when the Job waits)
+        for (before, after, until) in [(0, 0, Some(390)), (0, 1, Some(100)), (1, 0, Some(100)), (1, 1, None), (2, 0, None)] {
+            let mut known = Known::default();
+            known.learn(Fact::CreationsAsked { count: 2, at: at(0) });
+            (0..before).for_each(|_| known.learn(Fact::PodSeen));
+            known.learn(Fact::CreationsInDoubt { count: 1, at: at(90) });
+            (0..after).for_each(|_| known.learn(Fact::PodSeen));
+            assert_eq!(known.waits_until(&Job::default(), at(91)), until.map(at), "{before} {after}");
+        }
     }
 }
