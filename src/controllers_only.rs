@@ -5,9 +5,12 @@
 
 use std::sync::Arc;
 
-use anyhow::Context;
+use anyhow::{Context, bail};
 use kube::client::retry::RetryPolicy;
-use piecework_client::{clock::SystemClock, foreign::considerate};
+use piecework_client::{
+    clock::SystemClock,
+    foreign::{considerate, unauthorized},
+};
 use piecework_controllers::Scope;
 
 use crate::{arguments::ControllersOptions, house::process_identity, kubeconfig::cluster_of, retries, server::controller_options, signals};
@@ -19,15 +22,22 @@ pub async fn main(options: ControllersOptions) -> anyhow::Result<()> {
     let scope = if options.all_jobs { Scope::Workloads } else { Scope::ManagedBy(options.managed_by) };
     let clock = Arc::new(SystemClock);
     let controllers = piecework_controllers::Options { scope, ..controller_options(&options.jobs) };
-    if !options.leader_elect {
-        let run = piecework_controllers::run(client, clock, controllers);
-        tokio::select! { biased; () = signals::raised(&mut shutdown) => {}, () = run => {} }
-        return Ok(());
-    }
     // The Lease does not wait behind the Jobs.
-    let elector = piecework_controllers::candidate(&direct, &controllers.scope, clock.clone(), process_identity());
-    let run = piecework_controllers::run_elected(&elector, client, clock, controllers);
-    tokio::select! { biased; () = signals::raised(&mut shutdown) => {}, () = run => {} }
+    let elector =
+        options.leader_elect.then(|| piecework_controllers::candidate(&direct, &controllers.scope, clock.clone(), process_identity()));
+    let run = async {
+        match &elector {
+            Some(elector) => piecework_controllers::run_elected(elector, client, clock, controllers).await,
+            None => piecework_controllers::run(client, clock, controllers).await,
+        }
+    };
+    tokio::select! {
+        biased;
+        () = signals::raised(&mut shutdown) => {}
+        () = unauthorized(&direct) => bail!("the API server no longer accepts the credentials of the kubeconfig: renew them and start again"),
+        () = run => {}
+    }
+    let Some(elector) = elector else { return Ok(()) };
     // The next one need not wait until the Lease has grown old.
     elector.release().await.context("release the lease")
 }

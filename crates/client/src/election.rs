@@ -23,6 +23,9 @@ pub const LEASE_DURATION: Duration = Duration::from_secs(15);
 pub const RENEW_DEADLINE: Duration = Duration::from_secs(10);
 /// Between two tries of anybody.
 pub const RETRY_PERIOD: Duration = Duration::from_secs(2);
+/// How long one try to renew may take: a connection that has died silently must leave time for another.
+pub const RENEW_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(5);
+const NO_ANSWER: &str = "no answer in time";
 
 /// How long a candidate waits and holds. `default()` is what everybody uses who contends on a foreign server.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -153,9 +156,8 @@ impl Elector {
     }
 
     /// Without rights, or without a server, a candidate would look like one that waits for its turn.
-    fn tell(&self, error: &Error) {
-        let line = plain(error);
-        if !is_ordinary(&line) && self.told.is_news(&line) {
+    fn tell(&self, line: &str) {
+        if !is_ordinary(line) && self.told.is_news(line) {
             tracing::warn!(lease = self.name, "the lease cannot be read or written; trying again: {line}");
         }
     }
@@ -166,8 +168,9 @@ impl Elector {
             let begun = Instant::now();
             match timeout(self.timing.renew, self.contend(observed)).await {
                 Ok(Ok(true)) => return begun,
-                Ok(Err(error)) => self.tell(&error),
-                Ok(Ok(false)) | Err(_) => {}
+                Ok(Ok(false)) => {}
+                Ok(Err(error)) => self.tell(&plain(&error)),
+                Err(_) => self.tell(NO_ANSWER),
             }
             sleep(self.timing.retry).await;
         }
@@ -183,12 +186,12 @@ impl Elector {
             sleep(self.timing.retry.min(left)).await;
             let begun = Instant::now();
             let left = self.timing.renew.saturating_sub(held.elapsed());
-            match timeout(left, self.contend(observed)).await {
+            match timeout(left.min(RENEW_ATTEMPT_TIMEOUT), self.contend(observed)).await {
                 Ok(Ok(true)) => held = begun,
                 // Another one has it.
                 Ok(Ok(false)) => return,
-                Ok(Err(error)) => self.tell(&error),
-                Err(_) => {}
+                Ok(Err(error)) => self.tell(&plain(&error)),
+                Err(_) => self.tell(NO_ANSWER),
             }
         }
     }

@@ -5,7 +5,10 @@
 //! depends on.
 
 use k8s_openapi::api::core::v1::{Pod, PodSpec, PodStatus, Volume};
-use piecework_reconcile::job::pods::settled;
+use piecework_reconcile::{
+    job::pods::settled,
+    ownership::{self, TRACKING_FINALIZER},
+};
 
 pub fn reduce(pod: &mut Pod) {
     if let Some(spec) = &mut pod.spec {
@@ -35,6 +38,15 @@ pub fn reduce(pod: &mut Pod) {
     });
 }
 
+/// Where only Jobs are seen to, in a cluster that may have a hundred thousand Pods of other controllers.
+pub fn reduce_for_jobs(pod: &mut Pod) {
+    let is_others = ownership::controller(&pod.metadata).is_some_and(|owner| owner.kind != "Job");
+    if !is_others || ownership::has_finalizer(&pod.metadata, TRACKING_FINALIZER) {
+        return reduce(pod);
+    }
+    (pod.metadata.annotations, pod.metadata.labels, pod.spec, pod.status) = (None, None, None, None);
+}
+
 /// A claim stays while a Pod names it.
 fn claims(volumes: Option<Vec<Volume>>) -> Option<Vec<Volume>> {
     let mut claims: Vec<Volume> = volumes?.into_iter().filter(piecework_api::volume_binding::is_claim).collect();
@@ -59,6 +71,18 @@ mod tests {
                 "conditions": [{"type": "PodScheduled", "status": "True"}, {"type": "Ready", "status": "False"}]}
         }))
         .unwrap()
+    }
+
+    #[test]
+    fn nothing_but_its_name_is_kept_of_another_controllers_pod() {
+        for (kind, finalizers, is_kept) in
+            [("Job", json!([]), true), ("ReplicaSet", json!([TRACKING_FINALIZER]), true), ("ReplicaSet", json!([]), false)]
+        {
+            let mut pod = pod(finalizers);
+            pod.metadata.owner_references.as_mut().unwrap()[0].kind = kind.into();
+            reduce_for_jobs(&mut pod);
+            assert_eq!((pod.metadata.name.is_some(), pod.status.is_some()), (true, is_kept), "{kind}");
+        }
     }
 
     #[test]

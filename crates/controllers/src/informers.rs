@@ -169,13 +169,15 @@ impl Informers {
 
     /// Follows no more than the Job controller needs: a foreign server may allow no more. What only shortens a wait (accounts, quotas) is
     /// not there.
-    pub fn run_jobs(self, tasks: &mut Tasks) {
+    pub fn run_jobs(mut self, tasks: &mut Tasks) {
+        self.pods.informer.set_transform(cached_pods::reduce_for_jobs);
         self.jobs.run(tasks);
         self.pods.run(tasks);
     }
 
     /// The same for Jobs and CronJobs.
-    pub fn run_workloads(self, tasks: &mut Tasks) {
+    pub fn run_workloads(mut self, tasks: &mut Tasks) {
+        self.pods.informer.set_transform(cached_pods::reduce_for_jobs);
         self.jobs.run(tasks);
         self.pods.run(tasks);
         self.cron_jobs.run(tasks);
