@@ -3,9 +3,14 @@
 //! In: a URL, what to trust, what to show. Out: clients of the Kubernetes API that notice when the network is gone. Never: a connection
 //! without TLS; a token shown before the server's certificate was verified.
 
-use std::{io, net::SocketAddr, sync::Arc};
+use std::{
+    io,
+    net::SocketAddr,
+    sync::{Arc, Mutex, PoisonError},
+};
 
-use http::{HeaderValue, Request, Uri, header::AUTHORIZATION};
+use http::{HeaderValue, Request, Response, Uri, header::AUTHORIZATION};
+use http_body_util::{BodyExt, Either, Full};
 use hyper_rustls::HttpsConnectorBuilder;
 use hyper_util::{
     client::legacy::{Client as HttpClient, connect::HttpConnector},
@@ -14,6 +19,7 @@ use hyper_util::{
 use kube::{Client, client::Body};
 use piecework_api::bootstrap_token::Token;
 use piecework_causes::with_causes;
+use piecework_client::foreign::is_watch;
 use rustls::{
     ClientConfig, RootCertStore,
     client::ResolvesClientCert,
@@ -106,7 +112,8 @@ pub(crate) fn client(server: &Server, tls: ClientConfig, authorization: Option<H
     let https = HttpsConnectorBuilder::new().with_tls_config(tls).https_only().enable_http1().wrap_connector(connector);
     let mut builder = HttpClient::builder(TokioExecutor::new());
     builder.pool_timer(TokioTimer::new()).pool_idle_timeout(limits::POOL_IDLE);
-    let http: HttpClient<_, Body> = builder.build(https);
+    let new_pool = Arc::new(move || builder.build::<_, Body>(https.clone()));
+    let pool = Arc::new(Mutex::new(new_pool()));
     let authority = server.authority.clone();
     let service = tower::service_fn(move |mut request: Request<Body>| {
         let path = request.uri().path_and_query().cloned();
@@ -114,23 +121,41 @@ pub(crate) fn client(server: &Server, tls: ClientConfig, authorization: Option<H
         parts.scheme = Some(http::uri::Scheme::HTTPS);
         parts.authority = Some(authority.clone());
         parts.path_and_query = path;
-        let http = http.clone();
+        let (pool, new_pool) = (Arc::clone(&pool), Arc::clone(&new_pool));
         let authorization = authorization.clone();
         async move {
             *request.uri_mut() = Uri::from_parts(parts)?;
             if let Some(authorization) = authorization {
                 request.headers_mut().insert(AUTHORIZATION, authorization);
             }
-            match tokio::time::timeout(limits::ANSWER_TIMEOUT, http.request(request)).await {
-                Ok(answer) => answer.map_err(BoxError::from),
-                Err(_) => Err(BoxError::from(io::Error::new(
-                    io::ErrorKind::TimedOut,
-                    format!("no answer after {} s", limits::ANSWER_TIMEOUT.as_secs()),
-                ))),
-            }
+            let http: HttpClient<_, Body> = pool.lock().unwrap_or_else(PoisonError::into_inner).clone();
+            let goes_on = is_watch(&request);
+            let answer = async {
+                let (head, mut body) = in_time(http.request(request)).await??.into_parts();
+                if goes_on {
+                    return Ok(Response::from_parts(head, Either::Left(body)));
+                }
+                let mut whole = Vec::new();
+                while let Some(frame) = in_time(body.frame()).await? {
+                    whole.extend_from_slice(frame?.data_ref().map_or(&[], |data| data));
+                }
+                Ok::<_, BoxError>(Response::from_parts(head, Either::Right(Full::from(whole))))
+            };
+            answer.await.inspect_err(|error| {
+                // A balancer keeps connections to a server that has died: those that wait in the pool would each take as long.
+                if error.is::<io::Error>() {
+                    *pool.lock().unwrap_or_else(PoisonError::into_inner) = new_pool();
+                }
+            })
         }
     });
     Client::new(service, "default")
+}
+
+/// For the head of an answer, and for each further piece.
+async fn in_time<T>(piece: impl Future<Output = T>) -> io::Result<T> {
+    let late = |_| io::Error::new(io::ErrorKind::TimedOut, format!("no answer after {} s", limits::ANSWER_TIMEOUT.as_secs()));
+    tokio::time::timeout(limits::ANSWER_TIMEOUT, piece).await.map_err(late)
 }
 
 /// What a failed request means for the machine that made it.

@@ -10,7 +10,7 @@ pub const RETRY_BASE: Duration = Duration::from_millis(500);
 pub const RETRY_CAP: Duration = Duration::from_secs(10);
 /// How long a connection to the API server may take.
 pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long the API server may take to begin its answer; a watch's begins at once.
+/// How long the API server may take to begin its answer, or pause in one that is no watch's.
 pub const ANSWER_TIMEOUT: Duration = Duration::from_secs(15);
 /// After so much silence of a connection its other end is asked whether it is there.
 pub const KEEPALIVE_IDLE: Duration = Duration::from_secs(5);

@@ -2,7 +2,7 @@
 //!
 //! In: a client, what the certificate is for. Out: a certificate with its key. Never: the same key twice; a wait without a watch.
 
-use std::net::IpAddr;
+use std::{net::IpAddr, time::Duration};
 
 use futures::TryStreamExt;
 use k8s_openapi::{
@@ -84,7 +84,10 @@ pub(crate) async fn obtain(client: &Client, wanted: &Wanted<'_>) -> Result<Ident
             // The watch ended without news, or is too old: look again.
             api.get_opt(&name).await
         };
-        current = match next.await {
+        // A server that has died behind a balancer does not end the watch.
+        let longest = Duration::from_secs(limits::REQUEST_WATCH_SECONDS.into()) + limits::ANSWER_TIMEOUT;
+        let Ok(next) = tokio::time::timeout(longest, next).await else { continue };
+        current = match next {
             Ok(Some(request)) => request,
             Ok(None) => return Err(Error::Unreachable(format!("certificate request {name} was deleted before it was signed"))),
             Err(error) => return Err(connection::error(&doing, error)),
