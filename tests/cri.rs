@@ -140,7 +140,7 @@ fn jobs_through_containerd() {
         return;
     }
     let directory = tempfile::Builder::new().prefix("piecework-test-").tempdir().unwrap();
-    let containerd = Containerd::start(directory.path());
+    let mut containerd = Containerd::start(directory.path());
     let data = directory.path().join("data");
     let runtime = format!("--runtime=cri=unix://{}", directory.path().join("socket").display());
     let mut server = Server::start_in(&data, &[&runtime]);
@@ -289,6 +289,12 @@ spec:
     let mut answer = String::new();
     std::io::Read::read_to_string(&mut stream, &mut answer).unwrap();
     assert_eq!(answer, "pong\n");
+    // Without its runtime the node takes no Pods; those that run are not disturbed.
+    containerd.stop();
+    let readiness = r#"{.status.conditions[?(@.type=="Ready")].message}"#;
+    assert!(k.watch_until(&["nodes"], readiness, |message| message.contains("cannot be reached")).is_some());
+    containerd.process = boot(directory.path());
+    assert!(k.watch_until(&["nodes"], readiness, |message| message.ends_with("ready status")).is_some());
     server.kill();
     let mut server = Server::start_in(&data, &[&runtime]);
     let k = Kubectl::new(&newest_kubectl(), &server, "after");

@@ -126,7 +126,8 @@ pub async fn run(
     let (keeps_house, keeping) = (options.housekeeping.is_some(), options.housekeeping.unwrap_or_default());
     let image_collector = shell::image_garbage::Collector::default();
     let mut keeper = shell::pressure::Keeper::new(Arc::clone(&context), cache.clone(), keeping.eviction.clone(), &image_collector);
-    let heartbeat = heartbeat(&context, facts, options.registration, bound.port());
+    let obstacle = watch::Sender::new(None);
+    let heartbeat = heartbeat(&context, facts, options.registration, bound.port(), obstacle.subscribe());
     let node = tokio::select! {
         biased;
         _ = shutdown.wait_for(|stop| *stop) => return Ok(()),
@@ -154,6 +155,7 @@ pub async fn run(
         never = measured, if keeps_house => match never {},
         never = collected, if keeps_house => match never {},
         never = keeper.watch(), if keeps_house => match never {},
+        never = machine::readiness::watch(|| context.runtime.obstacle(), obstacle), if keeps_house => match never {},
         // Without a farewell: the Node is the other one's.
         superseded = heartbeat.run(node.clone()) => {
             // So are its Pods: nobody would ever end what runs of them here.
@@ -169,7 +171,13 @@ pub async fn run(
 }
 
 /// What the node says of itself. `port`: where its server listens.
-fn heartbeat(context: &Context, facts: Facts, registration: Registration, port: u16) -> Heartbeat {
+fn heartbeat(
+    context: &Context,
+    facts: Facts,
+    registration: Registration,
+    port: u16,
+    obstacle: watch::Receiver<Option<String>>,
+) -> Heartbeat {
     let identity = machine::name::identity(&registration.identity, &facts);
     Heartbeat {
         client: context.client.clone(),
@@ -187,6 +195,7 @@ fn heartbeat(context: &Context, facts: Facts, registration: Registration, port: 
         },
         lease_seconds: registration.lease_seconds,
         pressures: context.pressures.subscribe(),
+        obstacle,
         images: context.images.clone(),
     }
 }

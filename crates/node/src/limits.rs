@@ -87,6 +87,12 @@ pub const DISK_USAGE_REST: u32 = 4;
 /// How often free disk space, inodes and process numbers are looked at; stalls for memory are told by the kernel (the kubelet's
 /// housekeeping interval).
 pub const PRESSURE_PERIOD: Duration = Duration::from_secs(10);
+/// How often the runtime is asked whether it can take Pods.
+pub const RUNTIME_CHECK_PERIOD: Duration = Duration::from_secs(10);
+/// How long it may take to say so, or to list its images for the Node: the Lease must not wait for it.
+pub const RUNTIME_ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
+/// A node whose runtime could not for so long is not ready (the kubelet's maxWaitForContainerRuntime).
+pub const RUNTIME_DOWN_AFTER: Duration = Duration::from_secs(30);
 /// How long a pressure is told after it was last seen (the kubelet's evictionPressureTransitionPeriod).
 pub const PRESSURE_TRANSITION: Duration = Duration::from_secs(300);
 /// How long the next eviction waits for the end of the last one, seconds (the kubelet's podCleanupTimeout).

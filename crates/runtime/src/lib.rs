@@ -37,6 +37,10 @@ pub const SIGNAL_OF_IMAGE: i32 = 0;
 pub trait Runtime: Send + Sync + 'static {
     /// Name and version for `nodeInfo.containerRuntimeVersion`, e.g. `piecework://0.1.0`.
     fn version(&self) -> String;
+    /// Why no container could be started now, if that is so.
+    async fn obstacle(&self) -> Option<String> {
+        None
+    }
     /// Idempotent per id.
     async fn create_sandbox(&self, spec: &SandboxSpec) -> Result<SandboxStatus, Error>;
     /// Kills what still runs in it, removes containers, network, cgroups, mounts. Idempotent.

@@ -15,12 +15,12 @@ use piecework_client::clock::Clock;
 use piecework_client::complaint::plain;
 use piecework_client::patch::{Patch, is_already_exists, is_not_found, patch, patch_status};
 use tokio::sync::watch;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
 use super::lease;
 use super::node::{self, Announcement};
 use crate::Error;
-use crate::limits::{LEASE_RENEWALS, NODE_RETRY_BASE, NODE_RETRY_CAP, NODE_STATUS_PERIOD};
+use crate::limits::{LEASE_RENEWALS, NODE_RETRY_BASE, NODE_RETRY_CAP, NODE_STATUS_PERIOD, RUNTIME_ANSWER_TIMEOUT};
 use crate::pressure::state::Pressures;
 use crate::shell::context::COMPONENT;
 use crate::shell::images::Images;
@@ -33,6 +33,8 @@ pub struct Heartbeat {
     pub lease_seconds: i32,
     /// What the node is short of; a change is told at once.
     pub pressures: watch::Receiver<Pressures>,
+    /// Why it can take no Pods, if that is so; told with the next renewal.
+    pub obstacle: watch::Receiver<Option<String>>,
     pub images: Images,
 }
 
@@ -67,7 +69,8 @@ impl Heartbeat {
                 return Error::Superseded(self.announcement.name.clone());
             }
             // Also without a Lease: who writes its Node lives.
-            if pressed != told || written.elapsed() >= NODE_STATUS_PERIOD || shown.as_ref().map_or_else(is_not_found, is_outdated) {
+            let is_wrong = shown.as_ref().map_or_else(is_not_found, |shown| is_outdated(shown, self.obstacle.borrow().is_none()));
+            if pressed != told || written.elapsed() >= NODE_STATUS_PERIOD || is_wrong {
                 node = self.announce(false).await;
                 (written, told) = (Instant::now(), pressed);
             }
@@ -91,7 +94,7 @@ impl Heartbeat {
 
     /// Tells the scheduler not to send more Pods; the containers may go on running. Tried once: the server may be going away too.
     pub async fn farewell(&self, node: &Node) {
-        let document = self.announcement.status_patch(node, false, &self.pressures.borrow(), self.clock.now());
+        let document = self.announcement.status_patch(node, Some("the node agent has stopped"), &self.pressures.borrow(), self.clock.now());
         if let Err(error) = patch_status(&self.nodes(), &self.announcement.name, COMPONENT, &Patch::Strategic(document)).await {
             tracing::debug!(%error, "the Node was not marked as not ready");
         }
@@ -114,9 +117,10 @@ impl Heartbeat {
             }
             found => found?,
         };
-        let mut status = self.announcement.status_patch(&node, true, &self.pressures.borrow(), self.clock.now());
+        let mut status =
+            self.announcement.status_patch(&node, self.obstacle.borrow().as_deref(), &self.pressures.borrow(), self.clock.now());
         // What cannot be read is told the next time.
-        if let Ok(images) = self.images.list().await {
+        if let Ok(Ok(images)) = timeout(RUNTIME_ANSWER_TIMEOUT, self.images.list()).await {
             status["status"]["images"] = node::images(images);
         }
         patch_status(&nodes, name, COMPONENT, &Patch::Strategic(status)).await
@@ -129,9 +133,10 @@ impl Heartbeat {
 
 /// Whether the Node says something wrong: somebody has declared it unknown while it could not be heard, or gave it resources that are not
 /// allocatable yet.
-fn is_outdated(node: &Node) -> bool {
+fn is_outdated(node: &Node, is_ready: bool) -> bool {
+    let ready = if is_ready { "True" } else { "False" };
     let conditions = node.status.as_ref().and_then(|status| status.conditions.as_deref()).unwrap_or_default();
-    !conditions.iter().any(|condition| condition.type_ == "Ready" && condition.status == "True") || node::has_new_resources(node)
+    !conditions.iter().any(|condition| condition.type_ == "Ready" && condition.status == ready) || node::has_new_resources(node)
 }
 
 #[cfg(test)]
@@ -160,6 +165,7 @@ mod tests {
             announcement: Announcement { identity: "own".into(), ..announcement() },
             lease_seconds: 40,
             pressures,
+            obstacle: watch::channel(None).1,
             images: ImageStore::open(directory.path()).unwrap().into(),
         };
         let node = serde_json::from_value(announcement().node()).unwrap();

@@ -7,5 +7,6 @@ pub mod heartbeat;
 pub mod lease;
 pub mod name;
 pub mod node;
+pub mod readiness;
 pub mod signals;
 pub mod stall;

@@ -41,7 +41,7 @@ pub struct Announcement {
 const IDENTITY: &str = "piecework.dev/agent";
 
 /// Conditions in upstream's order, each as it is told: type, status, reason, message.
-fn told(ready: bool, pressures: &Pressures) -> [(&'static str, &'static str, &'static str, &'static str); 4] {
+fn told<'a>(obstacle: Option<&'a str>, pressures: &Pressures) -> [(&'static str, &'static str, &'static str, &'a str); 4] {
     let pressed = |pressure| pressures.contains(&pressure);
     [
         match pressed(Pressure::Memory) {
@@ -56,9 +56,9 @@ fn told(ready: bool, pressures: &Pressures) -> [(&'static str, &'static str, &'s
             true => ("PIDPressure", "True", "KubeletHasInsufficientPID", "kubelet has insufficient PID available"),
             false => ("PIDPressure", "False", "KubeletHasSufficientPID", "kubelet has sufficient PID available"),
         },
-        match ready {
-            true => ("Ready", "True", "KubeletReady", "kubelet is posting ready status"),
-            false => ("Ready", "False", "KubeletNotReady", "the node agent has stopped"),
+        match obstacle {
+            None => ("Ready", "True", "KubeletReady", "kubelet is posting ready status"),
+            Some(why) => ("Ready", "False", "KubeletNotReady", why),
         },
     ]
 }
@@ -103,8 +103,8 @@ impl Announcement {
         labels
     }
 
-    /// The strategic patch for `nodes/status`. `ready` false: the agent is going away.
-    pub fn status_patch(&self, current: &Node, ready: bool, pressures: &Pressures, now: Timestamp) -> Value {
+    /// The strategic patch for `nodes/status`. `obstacle`: why the node is not ready.
+    pub fn status_patch(&self, current: &Node, obstacle: Option<&str>, pressures: &Pressures, now: Timestamp) -> Value {
         let resources = json!({
             "cpu": self.facts.cpus.to_string(),
             "memory": format!("{}Ki", self.facts.memory_bytes / 1024),
@@ -132,7 +132,7 @@ impl Announcement {
                 "osImage": self.facts.os_image,
                 "systemUUID": self.facts.system_uuid,
             },
-            "conditions": conditions(current, ready, pressures, now),
+            "conditions": conditions(current, obstacle, pressures, now),
         }})
     }
 }
@@ -164,9 +164,9 @@ pub fn images(mut images: Vec<Image>) -> Value {
     told.map(|image| json!({"names": names(&image), "sizeBytes": image.size_bytes})).collect()
 }
 
-fn conditions(current: &Node, ready: bool, pressures: &Pressures, now: Timestamp) -> Vec<Value> {
+fn conditions(current: &Node, obstacle: Option<&str>, pressures: &Pressures, now: Timestamp) -> Vec<Value> {
     let known = current.status.as_ref().and_then(|status| status.conditions.as_deref()).unwrap_or_default();
-    told(ready, pressures)
+    told(obstacle, pressures)
         .into_iter()
         .map(|(type_, status, reason, message)| {
             let transition = known
@@ -226,7 +226,7 @@ pub(super) mod tests {
         for (capacity, allocatable, wanted) in cases {
             let node: Node = serde_json::from_value(json!({"status": {"capacity": capacity, "allocatable": allocatable}})).unwrap();
             assert_eq!(has_new_resources(&node), wanted != json!({}), "{capacity} {allocatable}");
-            let patch = announcement().status_patch(&node, true, &Pressures::new(), Timestamp::UNIX_EPOCH);
+            let patch = announcement().status_patch(&node, None, &Pressures::new(), Timestamp::UNIX_EPOCH);
             let mut written = patch["status"]["allocatable"].clone();
             written.as_object_mut().unwrap().retain(|name, _| name.contains('/'));
             assert_eq!(written, wanted, "{capacity} {allocatable}");
@@ -240,7 +240,7 @@ pub(super) mod tests {
         assert_eq!(node.spec.unwrap().taints, Some(vec![taint]));
         let labels = node.metadata.labels.unwrap();
         assert_eq!((labels["disk"].as_str(), labels["kubernetes.io/hostname"].as_str()), ("ssd", "n"));
-        let status = announcement().status_patch(&Node::default(), true, &Pressures::new(), Timestamp::UNIX_EPOCH);
+        let status = announcement().status_patch(&Node::default(), None, &Pressures::new(), Timestamp::UNIX_EPOCH);
         assert_eq!(status["status"]["addresses"][0]["address"], "10.0.0.7");
     }
 
@@ -248,18 +248,18 @@ pub(super) mod tests {
     fn a_transition_keeps_its_time_until_the_next() {
         let first: Timestamp = "2024-01-01T00:00:00.7Z".parse().unwrap();
         let later: Timestamp = "2024-01-01T00:05:00Z".parse().unwrap();
-        let patch = announcement().status_patch(&Node::default(), true, &Pressures::new(), first);
+        let patch = announcement().status_patch(&Node::default(), None, &Pressures::new(), first);
         let mut node = announcement().node();
         node["status"] = patch["status"].clone();
         let node: Node = serde_json::from_value(node).unwrap();
-        let again = announcement().status_patch(&node, true, &Pressures::from([Pressure::Disk]), later);
+        let again = announcement().status_patch(&node, None, &Pressures::from([Pressure::Disk]), later);
         let ready = &again["status"]["conditions"][3];
         assert_eq!(ready["lastTransitionTime"], "2024-01-01T00:00:00Z");
         assert_eq!(ready["lastHeartbeatTime"], "2024-01-01T00:05:00Z");
         let disk = &again["status"]["conditions"][1];
         assert_eq!((&disk["status"], &disk["reason"]), (&json!("True"), &json!("KubeletHasDiskPressure")));
         assert_eq!(disk["lastTransitionTime"], "2024-01-01T00:05:00Z");
-        let stopped = announcement().status_patch(&node, false, &Pressures::new(), later);
+        let stopped = announcement().status_patch(&node, Some("stopped"), &Pressures::new(), later);
         assert_eq!(stopped["status"]["conditions"][3]["status"], "False");
         assert_eq!(stopped["status"]["conditions"][3]["lastTransitionTime"], "2024-01-01T00:05:00Z");
         assert_eq!(stopped["status"]["conditions"][0]["lastTransitionTime"], "2024-01-01T00:00:00Z");

@@ -3,6 +3,7 @@
 //! In: requests. Out: answers; `Error::NotFound` for what the runtime does not know. Never: tries a request twice.
 
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use http::uri::{PathAndQuery, Uri};
 use hyper_util::rt::TokioIo;
@@ -10,19 +11,22 @@ use prost::Message;
 use tokio::net::UnixStream;
 use tonic::client::Grpc;
 use tonic::transport::{Channel, Endpoint};
-use tonic::{Code, Request};
+use tonic::{Code, Request, Status};
 use tonic_prost::ProstCodec;
 
 use crate::Error;
 
 /// Largest answer, in bytes: the output of a program in a container may have twice 16 MiB.
 const MESSAGE_BYTES: usize = 64 << 20;
+/// How long a call may take, as when a network plugin hangs (the kubelet's time for a sandbox).
+const CALL_TIMEOUT: Duration = Duration::from_secs(240);
 
 /// Cheap to clone; clones share the connection, which is made when it is first needed, and made again when it was lost.
 #[derive(Debug, Clone)]
 pub struct Client {
     channel: Channel,
     socket: PathBuf,
+    timeout: Duration,
 }
 
 impl Client {
@@ -34,7 +38,12 @@ impl Client {
         });
         // The name means nothing on a socket.
         let channel = Endpoint::from_static("http://localhost").connect_with_connector_lazy(connect);
-        Client { channel, socket: socket.to_owned() }
+        Client { channel, socket: socket.to_owned(), timeout: CALL_TIMEOUT }
+    }
+
+    /// For calls that last as long as a program or a download does.
+    pub fn patient(&self) -> Self {
+        Client { timeout: Duration::MAX, ..self.clone() }
     }
 
     pub async fn runtime<Q, A>(&self, call: &'static str, request: Q) -> Result<A, Error>
@@ -63,12 +72,33 @@ impl Client {
         let mut grpc = Grpc::new(self.channel.clone()).max_decoding_message_size(MESSAGE_BYTES);
         let unreachable =
             |why: String| Error::Failed(format!("the container runtime at {} cannot be reached: {why}", self.socket.display()));
-        grpc.ready().await.map_err(|error| unreachable(error.to_string()))?;
-        match grpc.unary(Request::new(request), path, ProstCodec::<Q, A>::default()).await {
+        let answer = async {
+            grpc.ready().await.map_err(|error| Status::unavailable(error.to_string()))?;
+            grpc.unary(Request::new(request), path, ProstCodec::<Q, A>::default()).await
+        };
+        let late = |_| Err(Status::unavailable(format!("no answer to {call} in {} s", self.timeout.as_secs())));
+        match tokio::time::timeout(self.timeout, answer).await.unwrap_or_else(late) {
             Ok(answer) => Ok(answer.into_inner()),
             Err(status) if status.code() == Code::NotFound => Err(Error::NotFound(status.message().to_owned())),
             Err(status) if status.code() == Code::Unavailable => Err(unreachable(status.message().to_owned())),
             Err(status) => Err(Error::Failed(format!("{call}: {}", status.message()))),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::super::wire::Empty;
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_runtime_that_hangs_is_not_waited_for_for_ever() {
+        let directory = tempfile::tempdir().unwrap();
+        let _silent = tokio::net::UnixListener::bind(directory.path().join("socket")).unwrap();
+        let client = Client::new(&directory.path().join("socket"));
+        let error = client.runtime::<_, Empty>("Status", Empty {}).await.unwrap_err();
+        assert!(error.to_string().contains("no answer to Status"), "{error}");
+        assert!(tokio::time::timeout(2 * CALL_TIMEOUT, client.patient().images::<_, Empty>("PullImage", Empty {})).await.is_err());
     }
 }

@@ -101,11 +101,13 @@ impl RuntimeImages for CriRuntime {
         let mut refused = None;
         for auth in tries.chain([None]) {
             let request = wire::PullImageRequest { image: named(reference), auth };
-            match self.client.images::<_, wire::PullImageResponse>("PullImage", request).await {
+            match self.client.patient().images::<_, wire::PullImageResponse>("PullImage", request).await {
                 Ok(pulled) => {
                     let id = pulled.image_ref;
                     return self.image(&id).await?.ok_or_else(|| Error::Failed(format!("image {id} is gone again")));
                 }
+                // Of the image, not of a sandbox or a container.
+                Err(Error::NotFound(why)) => drop(refused.get_or_insert(Error::Failed(why))),
                 Err(error) => drop(refused.get_or_insert(error)),
             }
         }

@@ -40,6 +40,8 @@ use crate::{
 
 /// Longest the polite signal is waited for by the runtime itself, in seconds: the node agent decides when SIGKILL is due.
 const POLITE_SECONDS: i64 = 24 * 3600;
+/// How often a runtime that does not answer is asked again what has become of a start, once in each period of listing.
+const START_QUESTIONS: u32 = 60;
 
 /// A container runtime behind a socket.
 pub struct CriRuntime {
@@ -153,6 +155,18 @@ impl CriRuntime {
         })
     }
 
+    /// What has become of a container that was asked to start. None: it is still only made.
+    async fn after_start(&self, spec: &ContainerSpec, own: &str, refused: Option<&Error>) -> Result<Option<ContainerStatus>, Error> {
+        if refused.is_some() && self.find(&spec.id).await?.state == wire::CONTAINER_CREATED {
+            return Ok(None);
+        }
+        let mut status = self.status_of(own, &spec.sandbox).await?;
+        if let (ContainerState::Exited(Exit { start_error: Some(why), .. }), Some(error)) = (&mut status.state, refused) {
+            *why = error.to_string();
+        }
+        Ok(Some(status))
+    }
+
     /// The Pod's uid by which its containers are known, and its address.
     async fn sandbox_of(&self, sandbox: &wire::Sandbox) -> Result<SandboxStatus, Error> {
         let status = self.sandbox_status(&sandbox.id).await?;
@@ -241,6 +255,14 @@ async fn sandboxes(client: &Client, root: &str, uid: Option<&str>) -> Result<Vec
     Ok(all)
 }
 
+/// What was listed a moment ago may have been removed since.
+fn unless_gone<T>(found: Result<T, Error>) -> Result<Option<T>, Error> {
+    match found {
+        Err(Error::NotFound(_)) => Ok(None),
+        found => found.map(Some),
+    }
+}
+
 /// Whether this specification is one of a sandbox that does not share the machine's network.
 fn has_own_network(specification: &str) -> bool {
     serde_json::from_str::<SandboxSpec>(specification).is_ok_and(|spec| spec.own_network)
@@ -273,6 +295,13 @@ fn exit(status: &wire::ContainerStatus, message: String) -> Exit {
 impl Runtime for CriRuntime {
     fn version(&self) -> String {
         self.version.clone()
+    }
+
+    async fn obstacle(&self) -> Option<String> {
+        match self.client.runtime("Status", wire::StatusRequest { verbose: false }).await {
+            Ok(answer) => readiness::obstacle(&answer).map(|why| format!("the container runtime {why}")),
+            Err(error) => Some(error.to_string()),
+        }
     }
 
     async fn create_sandbox(&self, spec: &SandboxSpec) -> Result<SandboxStatus, Error> {
@@ -320,22 +349,20 @@ impl Runtime for CriRuntime {
             Err(Error::NotFound(_)) => (self.create(spec).await?, wire::CONTAINER_CREATED),
             Err(error) => return Err(error),
         };
-        if state == wire::CONTAINER_CREATED
-            && let Err(error) =
-                self.client.runtime::<_, wire::Empty>("StartContainer", wire::ContainerId { container_id: own.clone() }).await
-        {
-            // The status tells what became of it; one that is still only made was not reached.
-            let mut status = self.status_of(&own, &spec.sandbox).await?;
-            return match status.state {
-                ContainerState::Exited(exit) => {
-                    let exit = Exit::start_error(error.to_string(), exit.finished_at);
-                    status.state = ContainerState::Exited(exit);
-                    Ok(status)
-                }
-                ContainerState::Running { .. } => Err(error),
-            };
+        let mut refused = None;
+        if state == wire::CONTAINER_CREATED {
+            refused = self.client.runtime::<_, wire::Empty>("StartContainer", wire::ContainerId { container_id: own.clone() }).await.err();
         }
-        self.status_of(&own, &spec.sandbox).await
+        // An error would say that nothing runs, and the runtime may only have been restarted meanwhile.
+        let mut questions = 1..START_QUESTIONS;
+        loop {
+            match self.after_start(spec, &own, refused.as_ref()).await {
+                Ok(Some(status)) => return Ok(status),
+                Ok(None) => return Err(refused.unwrap_or_else(|| Error::NotFound(spec.id.clone()))),
+                Err(Error::Failed(_)) if questions.next().is_some() => tokio::time::sleep(relist::RELIST_PERIOD).await,
+                Err(error) => return Err(error),
+            }
+        }
     }
 
     async fn wait_container(&self, id: &str) -> Result<Exit, Error> {
@@ -374,7 +401,7 @@ impl Runtime for CriRuntime {
             return Ok(());
         }
         // The runtime sends the stop signal of the image, and answers when the container has ended.
-        let (client, request) = (self.client.clone(), request(POLITE_SECONDS));
+        let (client, request) = (self.client.patient(), request(POLITE_SECONDS));
         tokio::spawn(async move {
             if let Err(error) = client.runtime::<_, wire::Empty>("StopContainer", request).await {
                 tracing::debug!(%error, "a container was not stopped politely");
@@ -386,7 +413,7 @@ impl Runtime for CriRuntime {
     async fn exec(&self, id: &str, spec: &ExecSpec) -> Result<Process, Error> {
         let own = self.running(id).await?;
         if spec.ends_with_caller {
-            return Ok(streams::whole(self.client.clone(), own.id, spec.args.clone()));
+            return Ok(streams::whole(&self.client, own.id, spec.args.clone()));
         }
         let request = wire::ExecRequest {
             container_id: own.id,
@@ -450,7 +477,7 @@ impl Runtime for CriRuntime {
         let mut all: BTreeMap<String, SandboxStatus> = BTreeMap::new();
         let mut uids = BTreeMap::new();
         for sandbox in self.sandboxes(None).await? {
-            let status = self.sandbox_of(&sandbox).await?;
+            let Some(status) = unless_gone(self.sandbox_of(&sandbox).await)? else { continue };
             uids.insert(sandbox.id, status.id.clone());
             all.entry(status.id.clone()).or_insert(status);
         }
@@ -460,7 +487,7 @@ impl Runtime for CriRuntime {
             if container.state == wire::CONTAINER_CREATED {
                 continue;
             }
-            let status = self.status_of(&container.id, uid).await?;
+            let Some(status) = unless_gone(self.status_of(&container.id, uid).await)? else { continue };
             if let Some(sandbox) = all.get_mut(uid) {
                 sandbox.containers.insert(status.id.clone(), status);
             }

@@ -38,8 +38,8 @@ pub async fn join(url: &str, wanted: Streams) -> Result<Process, Error> {
 }
 
 /// A program whose output comes when it has ended: what probes and hooks need, without a connection for each.
-pub fn whole(client: Client, container_id: String, cmd: Vec<String>) -> Process {
-    let request = wire::ExecSyncRequest { container_id, cmd };
+pub fn whole(client: &Client, container_id: String, cmd: Vec<String>) -> Process {
+    let (client, request) = (client.patient(), wire::ExecSyncRequest { container_id, cmd });
     let (mut out, stdout) = duplex(PIPE_BYTES);
     let (mut err, stderr) = duplex(PIPE_BYTES);
     let (mut ended, exit) = oneshot::channel();
