@@ -14,6 +14,7 @@ use kube::api::ListParams;
 use piecework_client::backoff::{Backoff, RetryLimits};
 use piecework_client::complaint::Told;
 use piecework_client::informer::{Cache, Informer};
+use piecework_runtime::Error;
 use tokio::sync::Notify;
 use tokio::time::{MissedTickBehavior, interval, sleep};
 
@@ -158,8 +159,8 @@ async fn apply_changes(network: &Network, changed: &Notify, publish: impl Fn()) 
             biased;
             _ = checks.tick() => {
                 // A machine without `nft` was told of when the rules were to be made.
-                if let Err(error @ piecework_runtime::Error::Failed(_)) = network.runtime.restore_forwarding().await {
-                    tracing::warn!(%error, "the rules of the Pod network could not be made anew");
+                if let Err(error @ (Error::Failed(_) | Error::Io { .. })) = network.restore().await {
+                    tracing::warn!(%error, "rules and routes of the Pod network could not be made anew");
                 }
                 continue;
             }

@@ -157,6 +157,15 @@ impl Network {
         }
     }
 
+    /// Brings back what somebody has taken away: a firewall its rules, a link that went down its routes.
+    pub(super) async fn restore(&self) -> Result<(), Error> {
+        let routes = self.range().and(self.elsewhere.borrow().clone());
+        if let Some(routes) = routes {
+            self.tell_unreachable(self.runtime.route(&routes).await?);
+        }
+        self.runtime.restore_forwarding().await
+    }
+
     async fn apply_to(&self, cluster: &ClusterNetwork, ready: &Ready) -> Result<(), String> {
         let mut relays = self.relays.lock().await;
         let mut forwarding = Forwarding { virtual_range: Some(cluster.service_range), ..Forwarding::default() };

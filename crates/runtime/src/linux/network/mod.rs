@@ -38,6 +38,8 @@ use crate::{
 const RECORD: &str = "network.json";
 /// Whether packets within a bridge pass the packet filter (the module br_netfilter, which Docker loads).
 const BRIDGE_FILTERED: &str = "/proc/sys/net/bridge/bridge-nf-call-iptables";
+/// Whether packets are passed on between interfaces.
+const FORWARDS: &str = "/proc/sys/net/ipv4/ip_forward";
 
 /// The number that the loopback interface has in every network namespace.
 const LOOPBACK_INDEX: u32 = 1;
@@ -239,6 +241,10 @@ impl Network {
             tracing::warn!("the rules of the Pod network are gone, as after the restart of a firewall; they are made anew");
             nft::run(&rules::install(rules::Place { table: &table, bridge: &name, subnet }, &applied.forwarding))?;
         }
+        if pod_side::on(|| fs::read_to_string(FORWARDS)).is_ok_and(|setting| setting.trim() == "0") {
+            tracing::warn!("net.ipv4.ip_forward was switched off, as by a file in /etc/sysctl.d; Pods need it, so it is switched on again");
+            enable_forwarding()?;
+        }
         Ok(())
     }
 
@@ -282,8 +288,7 @@ impl Network {
             Err(Error::Unsupported(text)) => tracing::warn!("{text}"),
             result => result?,
         }
-        // Both the bridge and the interfaces that lead out must forward. Left on: other services may rely on it by now.
-        pod_side::on(|| fs::write("/proc/sys/net/ipv4/ip_forward", "1")).context(|| "enable forwarding".into())?;
+        enable_forwarding()?;
         if pod_side::is_apart() {
             // Nobody else's packets pass there; without the module there is no such file.
             let _ = pod_side::on(|| fs::write(BRIDGE_FILTERED, "0"));
@@ -334,6 +339,11 @@ impl Network {
         // Whatever the kernel has not got round to.
         delete_interfaces(&self.directories, &BTreeSet::new())
     }
+}
+
+/// Both the bridge and the interfaces that lead out must forward. Left on: other services may rely on it by now.
+fn enable_forwarding() -> Result<(), Error> {
+    pod_side::on(|| fs::write(FORWARDS, "1")).context(|| "enable forwarding".into())
 }
 
 /// The machine's, and those of the network namespace that the bridge is in, if that is another one.

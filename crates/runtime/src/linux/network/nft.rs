@@ -63,7 +63,9 @@ fn nft(program: &str, script: &str) -> Result<(), Error> {
         Ok(())
     } else {
         let text = String::from_utf8_lossy(&output.stderr);
-        Err(Error::Failed(format!("nft: {}", text.lines().next().unwrap_or("failed without a message"))))
+        // The second line is the rule, which tells what a kernel lacks; "No such file or directory" does not.
+        let first: Vec<&str> = text.lines().take(2).map(str::trim).collect();
+        Err(Error::Failed(format!("nft: {}", if first.is_empty() { "failed without a message".into() } else { first.join(": ") })))
     }
 }
 

@@ -2,7 +2,8 @@
 //!
 //! In: a hash of the root directory, the host's routes, the range of virtual addresses, addresses in use. Out: a free /22 within 10/8, a
 //! free address in it.
-//! Never: overlaps with a network that the host can reach; gives an address to two sandboxes; gives more addresses than a bridge has ports.
+//! Never: overlaps with a network that the host can reach while another is free; gives an address to two sandboxes; gives more addresses
+//! than a bridge has ports.
 
 use std::{collections::BTreeSet, net::Ipv4Addr};
 
@@ -16,6 +17,8 @@ pub const PREFIX: u8 = 22;
 const RECORDED_WITHOUT_PREFIX: u8 = 24;
 /// Networks tried before giving up: all /22 of 10/8.
 const CANDIDATES: u64 = 1 << (PREFIX - 8);
+/// A route with a prefix of this length or a longer one is never overlapped.
+const WIDEST_BINDING_PREFIX: u32 = 16;
 
 /// The network of one runtime root; how long its prefix is stays as it was chosen.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -32,8 +35,16 @@ fn recorded_without_prefix() -> u8 {
 impl Subnet {
     /// The first free network, counted from one that `hash` picks. `routes`: content of `/proc/net/route`; `kept_free`: not for Pods here.
     pub fn choose(hash: u64, routes: &str, kept_free: &[AddressRange]) -> Option<Self> {
-        let mut taken = destinations(routes);
-        taken.extend(kept_free.iter().map(|range| range.bits()));
+        let routes = destinations(routes);
+        // A VPN may claim all of 10/8, or half of the world. Then the widest routes do not count: few of their addresses are anybody's.
+        (0..=WIDEST_BINDING_PREFIX).find_map(|widest| {
+            let binding = routes.iter().copied().filter(|(_, mask)| mask.count_ones() >= widest);
+            Self::first_free(hash, &binding.chain(kept_free.iter().map(|range| range.bits())).collect::<Vec<_>>())
+        })
+    }
+
+    /// `taken`: networks and their masks.
+    fn first_free(hash: u64, taken: &[(u32, u32)]) -> Option<Self> {
         (0..CANDIDATES)
             .map(|step| {
                 let number = (hash.wrapping_add(step) % CANDIDATES) as u32;
@@ -119,7 +130,10 @@ mod tests {
             (0x0102, row("0000040A", "0000FFFF"), Some("10.5.0.0")),
             // The end of the range goes over to its start.
             (0x3fff, row("00FEFF0A", "00FFFFFF"), Some("10.0.0.0")),
-            (7, row("0000000A", "000000FF"), None),
+            // A VPN has 0.0.0.0/1, or 10.0.0.0/8; 10.4.0.0/16 is in use all the same.
+            (0x0102, row("00000000", "00000080") + &row("0000040A", "0000FFFF"), Some("10.5.0.0")),
+            (0x0102, row("0000000A", "000000FF") + &row("0000040A", "0000FFFF"), Some("10.5.0.0")),
+            (7, (0..=255).map(|second| row(&format!("0000{second:02X}0A"), "0000FFFF")).collect(), None),
             // 10.96.0.0/12 is kept free.
             (0x1800, String::new(), Some("10.112.0.0")),
             (0x1bff, String::new(), Some("10.112.0.0")),
