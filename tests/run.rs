@@ -82,6 +82,14 @@ fn a_job_that_fails_exits_1_with_the_reason_and_the_last_lines() {
 }
 
 #[test]
+fn a_volume_that_cannot_be_made_is_told() {
+    let volume = "        volumeMounts: [{name: v, mountPath: /v}]\n      volumes: [{name: v, secret: {secretName: absent}}]\n";
+    let output = Place::new().run(&(job("held", "  activeDeadlineSeconds: 5\n", "Never", "true") + volume));
+    let said = String::from_utf8_lossy(&output.stderr);
+    assert!(said.lines().any(|line| line.contains("cannot start yet") && line.contains("absent")), "{said}");
+}
+
+#[test]
 fn a_refused_manifest_exits_2_with_the_field() {
     let place = Place::new();
     for (from, to, word) in [

@@ -32,6 +32,8 @@ enum Seen {
     Pod(Change),
     /// A Pod that could not be created.
     Refusal(Change),
+    /// A warning about any Pod of the namespace.
+    Warning(Change),
 }
 
 type ChangeStream = Pin<Box<dyn Stream<Item = (usize, Result<Seen, Failure>)> + Send>>;
@@ -74,12 +76,16 @@ pub struct Follower {
 impl Follower {
     pub fn new(context: &Context, jobs: &[Created]) -> Self {
         let mut streams: Vec<ChangeStream> = Vec::new();
+        let mut warnings = BTreeSet::new();
         for (at, job) in jobs.iter().enumerate() {
             streams.push(Box::pin(follow(&context.server, &job.object.narrowed()).map(move |change| (at, change.map(Seen::Job)))));
             streams.push(Box::pin(follow(&context.server, &job.pods).map(move |change| (at, change.map(Seen::Pod)))));
             // Whoever may not read Events goes without.
-            let refusals = follow(&context.server, &job.refusals).filter_map(|change| ready(change.ok()));
-            streams.push(Box::pin(refusals.map(move |change| (at, Ok(Seen::Refusal(change))))));
+            let events = |path| follow(&context.server, path).filter_map(|change| ready(change.ok()));
+            streams.push(Box::pin(events(&job.refusals).map(move |change| (at, Ok(Seen::Refusal(change))))));
+            if warnings.insert(&job.warnings) {
+                streams.push(Box::pin(events(&job.warnings).map(move |change| (at, Ok(Seen::Warning(change))))));
+            }
         }
         Self {
             prefix: jobs.len() > 1 || jobs.iter().any(|job| is_parallel(&job.job)),
@@ -186,7 +192,9 @@ impl Follower {
             }
             Seen::Refusal(Change::Listed(events)) => events.iter().for_each(|event| self.refusal(at, event, progress)),
             Seen::Refusal(Change::Changed(event)) => self.refusal(at, &event, progress),
-            Seen::Refusal(Change::Deleted(_)) => {}
+            Seen::Warning(Change::Listed(events)) => events.iter().for_each(|event| self.warning(event, progress)),
+            Seen::Warning(Change::Changed(event)) => self.warning(&event, progress),
+            Seen::Refusal(Change::Deleted(_)) | Seen::Warning(Change::Deleted(_)) => {}
             Seen::Pod(Change::Listed(pods)) => pods.iter().for_each(|pod| self.pod(at, pod, progress)),
             Seen::Pod(Change::Changed(pod) | Change::Deleted(pod)) => self.pod(at, &pod, progress),
         }
@@ -206,6 +214,17 @@ impl Follower {
         let (job, message) = (&self.jobs[at], event["message"].as_str().unwrap_or_default());
         if self.told.insert((job.created.uid.clone(), message.to_owned())) {
             progress.note(&format!("{} cannot create a Pod yet: {message}", job.created.object.title()));
+        }
+    }
+
+    /// What holds up a Pod and is not in its status. One that comes before its Pod is seen comes again with the next try.
+    fn warning(&mut self, event: &Value, progress: &Progress) {
+        let pod = &event["involvedObject"];
+        let [uid, name, reason, message] =
+            [&pod["uid"], &pod["name"], &event["reason"], &event["message"]].map(|text| text.as_str().unwrap_or_default());
+        let holds_up = matches!(reason, "FailedMount" | "FailedCreatePodSandBox");
+        if holds_up && self.pods.contains(uid) && self.told.insert((uid.to_owned(), reason.to_owned())) {
+            progress.note(&format!("pod/{name} cannot start yet: {message}"));
         }
     }
 

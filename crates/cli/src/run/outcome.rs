@@ -109,6 +109,11 @@ pub fn obstacles(pod: &Value) -> Vec<(String, String)> {
     let name = pod["metadata"]["name"].as_str().unwrap_or_default();
     let mut found = Vec::new();
     for container in containers(pod) {
+        // It has no log that would tell, and its Job may try for minutes.
+        if let Some((_, why)) = container.failed.as_ref().filter(|(_, why)| why.starts_with("StartError")) {
+            found
+                .push((format!("{}/StartError", container.name), format!("pod/{name}: container {} did not start: {why}", container.name)));
+        }
         if let Some((reason, message)) = container.waiting.filter(|(reason, _)| OBSTACLES.contains(&reason.as_str())) {
             // The first failure and the waiting after it are one obstacle.
             let kind = if reason.contains("Image") { "image" } else { reason.as_str() };
@@ -181,6 +186,13 @@ mod tests {
             );
             assert!(obstacles(&object).is_empty(), "{name}");
         }
+    }
+
+    #[test]
+    fn a_program_that_is_not_there_is_told_at_once() {
+        let ended = json!({"terminated": {"exitCode": 128, "reason": "StartError", "message": "no such file"}});
+        let pod = json!({"metadata": {"name": "p"}, "status": {"containerStatuses": [{"name": "c", "state": ended}]}});
+        assert_eq!(obstacles(&pod)[0].1, "pod/p: container c did not start: StartError: no such file");
     }
 
     #[test]

@@ -30,6 +30,8 @@ pub struct Created {
     pub pods: String,
     /// The path of the Events that say why Pods of it could not be created.
     pub refusals: String,
+    /// The path of the warnings about all Pods of its namespace.
+    pub warnings: String,
     /// As it was answered.
     pub job: Value,
 }
@@ -170,9 +172,10 @@ async fn create(
     let selector = selector_text(&stored["spec"]["selector"]).unwrap_or_else(|| format!("batch.kubernetes.io/job-name={}", object.name));
     progress.note(&format!("{} created", object.title()));
     let uid = text(&stored["metadata"]["uid"]);
-    let refused = format!("involvedObject.uid={uid},reason=FailedCreate");
+    let events = |selector: &str| with_query(&format!("/api/v1/namespaces/{namespace}/events"), &[("fieldSelector", selector)]);
     jobs.push(Created {
-        refusals: with_query(&format!("/api/v1/namespaces/{namespace}/events"), &[("fieldSelector", &refused)]),
+        refusals: events(&format!("involvedObject.uid={uid},reason=FailedCreate")),
+        warnings: events("involvedObject.kind=Pod,type=Warning"),
         uid,
         pods: with_query(&pods.collection(Some(&namespace)), &[("labelSelector", &selector)]),
         object,

@@ -49,8 +49,7 @@ impl Root {
         mount(None::<&str>, "/", None::<&str>, MsFlags::MS_REC | MsFlags::MS_PRIVATE, None::<&str>)
             .context(|| "make mounts private".into())?;
         let revealing = if rootless::is_inside() { self.make_revealing(security.privileged)? } else { Vec::new() };
-        let place =
-            || format!("mount an overlay in {} (its filesystem must allow that: ext4, xfs, btrfs or tmpfs)", intent.mount_point.display());
+        let place = || format!("mount an overlay in {} (--data-dir must be on ext4, xfs, btrfs or tmpfs)", intent.mount_point.display());
         kernel::attach(self.scratch.tree.as_fd(), &intent.mount_point).context(place)?;
         std::env::set_current_dir(&intent.mount_point).context(place)?;
         // The upper directory dies with the container, so it need not reach the disk (kernel 5.10; measured: 10 ms saved per container on
