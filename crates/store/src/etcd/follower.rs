@@ -166,7 +166,7 @@ pub(super) async fn follow(shared: Arc<Shared>, mut position: Position) {
 async fn load_again(shared: &Shared) -> Result<Option<Position>, Error> {
     let answer: Option<RangeResponse> = shared.endpoints.read(wire::RANGE, get(shared.format.key.to_vec()), READ_DEADLINE).await?;
     match answer.unwrap_or_default().kvs.first() {
-        None => Err(Error::Unavailable(format!("etcd at {} holds no piecework store any more", shared.endpoints.names()))),
+        None => Err(shared.lost()),
         Some(format) if *format == shared.format => load(shared).await.map(Some),
         Some(_) => Ok(None),
     }
@@ -244,6 +244,10 @@ async fn watch(shared: &Shared, position: &mut Position, patience: Duration) -> 
         if answer.canceled {
             shared.endpoints.leave(number);
             return End::Lost(answer.cancel_reason);
+        }
+        // Nobody but who deletes the store touches this key.
+        if answer.events.iter().filter_map(|event| event.kv.as_ref()).any(|pair| pair.key == shared.format.key) {
+            return End::Hole;
         }
         if !answer.events.is_empty() {
             publish(shared, &answer.events, position);

@@ -64,6 +64,6 @@ pub(super) async fn look(shared: &Shared) -> Result<Revision, Error> {
     }
     match answer.kvs.first() {
         Some(pair) => Ok(shared.layout.revision(pair.mod_revision)),
-        None => Err(Error::Unavailable(format!("etcd at {} holds no piecework store any more", shared.endpoints.names()))),
+        None => Err(shared.lost()),
     }
 }

@@ -53,6 +53,11 @@ impl Shared {
         Ok(())
     }
 
+    /// For whoever finds that this store is not in etcd.
+    pub(super) fn lost(&self) -> Error {
+        Error::Unavailable(format!("etcd at {} does not hold this server's store any more", self.endpoints.names()))
+    }
+
     pub(super) fn now(&self) -> Duration {
         (self.clock)()
     }

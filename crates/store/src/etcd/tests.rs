@@ -318,15 +318,25 @@ async fn an_etcd_that_was_set_back_and_went_on_is_read_again() {
 
 #[tokio::test]
 async fn a_new_store_in_the_place_of_the_old_one_is_not_served() {
-    let mut etcd = Etcd::start(1, None);
-    let store = open(&etcd, "/p/").await;
-    let mut watch = store.watch("/", set(&*store, "/lost", "x").await).await.unwrap();
-    with_files(&mut etcd, "rm -r m0");
-    let new = open(&etcd, "/p/").await;
-    assert!(watch.recv().await.is_none_or(|told| told.is_err()));
-    let errors = [store.get("/lost").await.unwrap_err(), store.commit(write(vec![put("/a", Expect::Absent, "x")])).await.unwrap_err()];
-    assert!(errors.iter().all(|error| error.to_string().contains("restart this server")), "{errors:?}");
-    assert_eq!(conformance::keys(&*new, "/", None).await.unwrap(), [""; 0]);
+    for is_wiped in [true, false] {
+        let mut etcd = Etcd::start(1, None);
+        let store = open(&etcd, "/p/").await;
+        let mut watch = store.watch("/", set(&*store, "/lost", "x").await).await.unwrap();
+        let create = async || store.commit(write(vec![put("/a", Expect::Absent, "x")])).await.unwrap_err();
+        if is_wiped {
+            with_files(&mut etcd, "rm -r m0");
+        } else {
+            let keys = [store.shared.format.key.to_vec(), store.shared.layout.newest(), store.shared.layout.object("/lost")];
+            let request = TxnRequest { success: keys.map(layout::delete).into(), ..TxnRequest::default() };
+            let _: TxnResponse = store.shared.endpoints.call(wire::TXN, request).await.unwrap();
+        }
+        create().await;
+        let new = open(&etcd, "/p/").await;
+        assert!(watch.recv().await.is_none_or(|told| told.is_err()));
+        let errors = [store.get("/lost").await.unwrap_err(), create().await];
+        assert!(errors.iter().all(|error| error.to_string().contains("restart this server")), "{errors:?}");
+        assert_eq!(conformance::keys(&*new, "/", None).await.unwrap(), [""; 0]);
+    }
 }
 
 #[tokio::test]

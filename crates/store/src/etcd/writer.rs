@@ -110,20 +110,18 @@ impl Writer {
     }
 }
 
-/// Reads of every key, then of the newest revision.
+/// Reads of every key, then of the newest revision and of the format.
 fn reads(shared: &Shared, ops: &[Op]) -> Vec<RequestOp> {
-    let keys = ops.iter().map(|op| shared.layout.object(op.key())).chain([shared.layout.newest()]);
+    let keys = ops.iter().map(|op| shared.layout.object(op.key())).chain([shared.layout.newest(), shared.format.key.to_vec()]);
     keys.map(|key| Request::Range(get(key)).into()).collect()
 }
 
 fn fresh_of(shared: &Shared, ops: &[Op], responses: &[ResponseOp]) -> Result<Fresh, Error> {
     let pair = |response: &ResponseOp| response.range.as_ref().and_then(|range| range.kvs.first().cloned());
-    let Some((newest, values)) = responses.split_last().filter(|(_, values)| values.len() == ops.len()) else {
+    let Some((values, [newest, format])) = responses.split_at_checked(ops.len()) else {
         return Err(Error::Backend("etcd answered a transaction with another number of reads".into()));
     };
-    let Some(newest) = pair(newest) else {
-        return Err(Error::Unavailable(format!("etcd at {} holds no piecework store any more", shared.endpoints.names())));
-    };
+    let newest = pair(newest).filter(|_| pair(format).as_ref() == Some(&shared.format)).ok_or_else(|| shared.lost())?;
     let states = ops
         .iter()
         .zip(values)
@@ -159,11 +157,10 @@ async fn write(
         })
         .collect();
     success.push(put(layout.newest(), expected.identifier.clone()));
-    let request = TxnRequest {
-        compare: ops.iter().map(|op| unchanged(layout.object(op.key()), known(op))).collect(),
-        success,
-        failure: reads(shared, ops),
-    };
+    // Or a creation would succeed in an etcd that has lost the store, and make it look like one.
+    let is_there = unchanged(shared.format.key.to_vec(), shared.format.mod_revision);
+    let compare = ops.iter().map(|op| unchanged(layout.object(op.key()), known(op))).chain([is_there]).collect();
+    let request = TxnRequest { compare, success, failure: reads(shared, ops) };
     // Such conditions hold again when what an earlier try made is deleted; another try would bring it back.
     let only_creates = ops.iter().all(|op| known(op) == 0 || matches!(op, Op::Check { .. }));
     let mut pause = Pause::new();
