@@ -21,6 +21,13 @@ pub enum Error {
     Failed(String),
 }
 
+impl Error {
+    /// Whether descriptors or room on a disk have run out.
+    pub(crate) fn is_shortage(&self) -> bool {
+        matches!(self, Error::Io { source, .. } if matches!(source.raw_os_error(), Some(libc::EMFILE | libc::ENFILE | libc::ENOSPC | libc::EDQUOT)))
+    }
+}
+
 /// Adds the step that failed to a system error.
 pub(crate) trait Context<T> {
     fn context(self, step: impl FnOnce() -> String) -> Result<T, Error>;

@@ -431,6 +431,20 @@ async fn what_could_not_be_cleared_is_tried_again_and_spares_its_namesake() {
 }
 
 #[tokio::test]
+async fn a_full_disk_fails_no_container_that_has_not_run() {
+    needs_root!();
+    let node = Node::new("full");
+    node.sandbox("p", true).await;
+    let (intents, spec) = (node.root.join("runtime/intents"), node.container("p", "c", &["true"]));
+    mount(Some("tmpfs"), &intents, Some("tmpfs"), MsFlags::empty(), Some("nr_inodes=1")).unwrap();
+    let refused = node.runtime.start_container(&spec).await;
+    umount(&intents).unwrap();
+    assert!(matches!(refused, Err(Error::Io { .. })), "{refused:?}");
+    assert_eq!(node.run(&spec).await.0.exit_code, 0);
+    node.finish(&["p"]).await;
+}
+
+#[tokio::test]
 async fn an_id_can_be_used_again_at_once() {
     needs_root!();
     let node = Node::new("again");

@@ -160,7 +160,8 @@ impl Network {
     /// Brings back what somebody has taken away: a firewall its rules, a link that went down its routes.
     pub(super) async fn restore(&self) -> Result<(), Error> {
         let routes = self.range().and(self.elsewhere.borrow().clone());
-        if let Some(routes) = routes {
+        // A node that is alone has none to lose, and leaves alone those of another cluster's node on this machine.
+        if let Some(routes) = routes.filter(|routes| !routes.is_empty()) {
             self.tell_unreachable(self.runtime.route(&routes).await?);
         }
         self.runtime.restore_forwarding().await

@@ -23,6 +23,7 @@ use std::{
     net::Ipv4Addr,
     path::{Path, PathBuf},
     sync::Arc,
+    time::Duration,
 };
 
 use jiff::Timestamp;
@@ -40,8 +41,8 @@ use crate::{
 
 /// Longest the polite signal is waited for by the runtime itself, in seconds: the node agent decides when SIGKILL is due.
 const POLITE_SECONDS: i64 = 24 * 3600;
-/// How often a runtime that does not answer is asked again what has become of a start, once in each period of listing.
-const START_QUESTIONS: u32 = 60;
+/// For how long a runtime that does not answer is asked what has become of a start. An agent that stops waits for that.
+const START_OUTCOME_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A container runtime behind a socket.
 pub struct CriRuntime {
@@ -354,15 +355,17 @@ impl Runtime for CriRuntime {
             refused = self.client.runtime::<_, wire::Empty>("StartContainer", wire::ContainerId { container_id: own.clone() }).await.err();
         }
         // An error would say that nothing runs, and the runtime may only have been restarted meanwhile.
-        let mut questions = 1..START_QUESTIONS;
-        loop {
-            match self.after_start(spec, &own, refused.as_ref()).await {
-                Ok(Some(status)) => return Ok(status),
-                Ok(None) => return Err(refused.unwrap_or_else(|| Error::NotFound(spec.id.clone()))),
-                Err(Error::Failed(_)) if questions.next().is_some() => tokio::time::sleep(relist::RELIST_PERIOD).await,
-                Err(error) => return Err(error),
+        let outcome = async {
+            loop {
+                match self.after_start(spec, &own, refused.as_ref()).await {
+                    Err(Error::Failed(_)) => tokio::time::sleep(relist::RELIST_PERIOD).await,
+                    known => return known,
+                }
             }
-        }
+        };
+        let status = tokio::time::timeout(START_OUTCOME_TIMEOUT, outcome).await.unwrap_or(Ok(None))?;
+        status
+            .ok_or_else(|| refused.unwrap_or_else(|| Error::Failed(format!("the container runtime does not say whether {} runs", spec.id))))
     }
 
     async fn wait_container(&self, id: &str) -> Result<Exit, Error> {

@@ -79,6 +79,11 @@ impl Shared {
             let refused = self.launch(&place, begun).await;
             state = place.settle(&self.layout).await?;
             if state.is_none() {
+                // Not the container's fault, and nothing of it has run: the next try finds the intent as after a crash.
+                let refused = match refused {
+                    Err(error) if error.is_shortage() => return Err(error),
+                    other => other,
+                };
                 place.refuse(refused.err().map_or_else(|| SHIM_VANISHED.to_owned(), |error| error.to_string()))?;
                 state = place.settle(&self.layout).await?;
             }

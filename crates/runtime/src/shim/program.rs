@@ -83,7 +83,7 @@ impl Program {
         streams.give_to(who.uid).map_err(|error| format!("give the output to the container's user: {error}"))?;
         let entered = enter_directory(&self.working_directory);
         limit_resources(&self.rlimits)?;
-        kernel::new_session_keyring().map_err(|error| format!("make a keyring: {error}"))?;
+        kernel::new_session_keyring().map_err(|error| format!("make a keyring (see sysctl kernel.keys.maxkeys): {error}"))?;
         nix::sys::stat::umask(Mode::from_bits_truncate(UMASK));
         self.become_user(&who)?;
         // On NFS root may be nobody, and only the user may enter.

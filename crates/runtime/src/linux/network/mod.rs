@@ -235,15 +235,15 @@ impl Network {
             let state = self.state();
             (state.subnet, state.bridge)
         };
+        if bridge.is_some() && pod_side::on(|| fs::read_to_string(FORWARDS)).is_ok_and(|setting| setting.trim() == "0") {
+            tracing::warn!("net.ipv4.ip_forward was switched off, as by a file in /etc/sysctl.d; Pods need it, so it is switched on again");
+            enable_forwarding()?;
+        }
         let Some(subnet) = subnet.filter(|_| bridge.is_some() && bridge == applied.bridge) else { return Ok(()) };
         let (table, name) = (self.directories.nft_table(), self.directories.bridge());
         if !nft::has_chain(&table, rules::LAST_CHAIN)? {
             tracing::warn!("the rules of the Pod network are gone, as after the restart of a firewall; they are made anew");
             nft::run(&rules::install(rules::Place { table: &table, bridge: &name, subnet }, &applied.forwarding))?;
-        }
-        if pod_side::on(|| fs::read_to_string(FORWARDS)).is_ok_and(|setting| setting.trim() == "0") {
-            tracing::warn!("net.ipv4.ip_forward was switched off, as by a file in /etc/sysctl.d; Pods need it, so it is switched on again");
-            enable_forwarding()?;
         }
         Ok(())
     }

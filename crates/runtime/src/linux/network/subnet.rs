@@ -95,7 +95,7 @@ impl Subnet {
     }
 }
 
-/// Network and mask of every route but the default one; the file holds them as hexadecimal numbers in network byte order.
+/// Network and mask of every route but the default one, and of every gateway; the file has hexadecimal numbers in network byte order.
 fn destinations(routes: &str) -> Vec<(u32, u32)> {
     routes
         .lines()
@@ -103,8 +103,9 @@ fn destinations(routes: &str) -> Vec<(u32, u32)> {
         .filter_map(|line| {
             let fields: Vec<&str> = line.split_whitespace().collect();
             let number = |index: usize| u32::from_str_radix(fields.get(index)?, 16).ok().map(u32::from_be);
-            Some((number(1)?, number(7)?))
+            Some([(number(1)?, number(7)?), (number(2)?, u32::MAX)])
         })
+        .flatten()
         .filter(|(_, mask)| *mask != 0)
         .collect()
 }
@@ -133,6 +134,8 @@ mod tests {
             // A VPN has 0.0.0.0/1, or 10.0.0.0/8; 10.4.0.0/16 is in use all the same.
             (0x0102, row("00000000", "00000080") + &row("0000040A", "0000FFFF"), Some("10.5.0.0")),
             (0x0102, row("0000000A", "000000FF") + &row("0000040A", "0000FFFF"), Some("10.5.0.0")),
+            // The way out is 10.4.8.1, within such a network.
+            (0x0102, row("0000000A", "000000FF") + &default.replacen("\t00000000\t0001", "\t0108040A\t0003", 1), Some("10.4.12.0")),
             (7, (0..=255).map(|second| row(&format!("0000{second:02X}0A"), "0000FFFF")).collect(), None),
             // 10.96.0.0/12 is kept free.
             (0x1800, String::new(), Some("10.112.0.0")),
