@@ -38,6 +38,8 @@ pub const ERASURES: usize = 8;
 pub const RETRY_BASE: Duration = Duration::from_secs(1);
 /// Longest delay after failed syncs (spec/jobs.md 4.1).
 pub const RETRY_CAP: Duration = Duration::from_secs(60);
+/// How often it is said again why a claim waits.
+pub const CLAIM_EVENT_PERIOD: Duration = Duration::from_secs(600);
 /// Until an old Job of a CronJob that could not be deleted is tried again.
 pub const CRON_HISTORY_RETRY: Duration = Duration::from_secs(10);
 /// Refused deletions of old Jobs after which one sync of a CronJob tries no more: each run may add one, and waits for them all.

@@ -5,6 +5,7 @@
 use crate::{
     Options, Tasks,
     informers::{BY_NODE, Informers},
+    work::complain,
     writes::{self, FIELD_MANAGER},
 };
 use jiff::{SignedDuration, Timestamp};
@@ -116,7 +117,7 @@ impl Shell {
                 Ok(()) if given_up => self.given_up = Some(now),
                 Ok(()) => {}
                 Err(error) if is_not_found(&error) => {}
-                Err(error) => tracing::debug!(?step, %error, "not done; the next look tries again"),
+                Err(error) => complain("nodes", &step, &error),
             }
         }
         plan.again.and_then(|again| Duration::try_from(again.duration_since(now)).ok()).map_or(self.period, |again| again.min(self.period))
@@ -171,6 +172,11 @@ impl Shell {
                     let message = format!("Node {} status is now: NodeNotReady", node.name);
                     let object = object_reference(&*seen.node);
                     self.node_recorder.publish(EventNote { object, event_type: EventType::Normal, reason: "NodeNotReady".into(), message });
+                    // Their status stays as their node has last told it.
+                    for object in seen.pods.iter().map(|pod| object_reference(&**pod)) {
+                        let (reason, message) = ("NodeNotReady".into(), "Node is not ready".into());
+                        self.node_recorder.publish(EventNote { object, event_type: EventType::Warning, reason, message });
+                    }
                 }
                 Ok(())
             }

@@ -77,7 +77,7 @@ impl Shell {
         // A large Job can end more Pods between two looks than could be deleted one after the other.
         let removed = stream::iter(&removals).for_each_concurrent(limits::POD_GC_REQUESTS, |removal| async {
             if let Err(error) = self.remove(removal, &pods, now).await {
-                tracing::debug!(pod = removal.pod.name, %error, "Pod not collected; the next look tries again");
+                crate::work::complain("Pod to collect", &removal.pod.name, &error);
             }
         });
         removed.await;

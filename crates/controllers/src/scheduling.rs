@@ -233,7 +233,7 @@ impl Shell {
             // Deleted, or bound by somebody else: the watch will say so.
             Err(error) if is_not_found(&error) || is_conflict(&error) => Outcome::Unchanged,
             Err(error) => {
-                tracing::debug!(pod = pod.metadata.name, %error, "scheduling failed; it will be tried again");
+                crate::work::complain("scheduling", &pod.metadata.name, &error);
                 Outcome::Failed
             }
         }

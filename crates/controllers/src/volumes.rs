@@ -98,7 +98,8 @@ pub(crate) fn start(informers: &mut Informers, client: &Client, clock: &Arc<dyn 
         }
         tokio::join!(
             work(once, "the default storage class", |()| shell.make_class().map_ok(|()| Again::No)),
-            work(shell.changed.queue.clone(), "volumes", |()| shell.sync())
+            work(shell.changed.queue.clone(), "volumes", |()| shell.sync()),
+            shell.tell_again()
         );
     });
 }
@@ -239,6 +240,15 @@ impl Shell {
         writes::each(steps).await.map(|()| Again::No)
     }
 
+    /// Events expire, and why a claim waits is said nowhere else.
+    async fn tell_again(&self) {
+        loop {
+            tokio::time::sleep(limits::CLAIM_EVENT_PERIOD).await;
+            let told = std::mem::take(&mut *self.told());
+            self.changed.add(told.into_keys().map(Concern::Claim));
+        }
+    }
+
     async fn erase_all(&self) -> Result<Again, StepError> {
         let erasures = self.plan(self.erasures.take()).into_iter().filter(|step| matches!(step, Step::Erase { .. }));
         let erasures: Vec<_> = erasures.map(|step| self.try_take(step, &self.erasures)).collect();
@@ -328,15 +338,14 @@ impl Shell {
                 }
             }
             Step::Erase { volume, path, of } => {
-                let Some(host) = &self.host else { return Ok(()) };
+                if !self.is_gone(&of).await? {
+                    return Ok(());
+                }
+                // Only as it was seen: others may have been erased since, and somebody may have said meanwhile that it is to be kept.
+                self.volume_status(&volume, json!({"phase": "Released"})).await?;
                 // The directory of another machine is removed when that machine's controllers work.
-                let here =
-                    self.storage.volumes.get(&volume.name).is_some_and(|known| {
-                        known.spec.as_ref().and_then(|spec| spec.node_affinity.as_ref()) == Some(&only_on(&host.node))
-                    });
-                if here && self.is_gone(&of).await? {
-                    // Only as it was seen: others may have been erased since, and somebody may have said meanwhile that it is to be kept.
-                    self.volume_status(&volume, json!({"phase": "Released"})).await?;
+                let affinity = self.storage.volumes.get(&volume.name).and_then(|known| known.spec.as_ref()?.node_affinity.clone());
+                if let Some(host) = self.host.as_ref().filter(|host| affinity == Some(only_on(&host.node))) {
                     erase(host, Path::new(&path)).await?;
                     writes::delete(&volumes, &volume, PropagationPolicy::Background, None).await?;
                     // Last: it keeps a volume that somebody deleted while its directory was in use.

@@ -10,7 +10,11 @@ use piecework_client::{
     complaint::{Told, is_ordinary, plain},
     workqueue::Workqueue,
 };
-use std::{fmt::Display, future::Future, time::Duration};
+use std::{
+    fmt::{Debug, Display},
+    future::Future,
+    time::Duration,
+};
 
 /// When to look at a key again without an event.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -39,10 +43,20 @@ pub const RETRY: RetryLimits = RetryLimits { base: limits::RETRY_BASE, cap: limi
 // The same where a cache only has to catch up.
 pub const CATCH_UP: RetryLimits = RetryLimits { base: limits::CATCH_UP_BASE, cap: limits::RETRY_CAP };
 
+/// Logs a failure that is tried again: as a warning if it is news. `what` names the work, `key` what it was for.
+pub fn complain(what: &'static str, key: &impl Debug, error: &impl Display) {
+    let line = plain(error);
+    if !is_ordinary(&line) && TOLD.is_news(&line) {
+        tracing::warn!(what, ?key, "sync failed; it will be tried again: {line}");
+    } else {
+        tracing::debug!(what, ?key, "sync failed again: {line}");
+    }
+}
+
 /// One worker, for ever. `what` names the work in logs.
 pub async fn work<K, E, F>(queue: Workqueue<K>, what: &'static str, sync: impl Fn(K) -> F)
 where
-    K: Ord + Clone + std::fmt::Debug,
+    K: Ord + Clone + Debug,
     E: Display,
     F: Future<Output = Result<Again, E>>,
 {
@@ -56,12 +70,7 @@ where
                 }
             }
             Err(error) => {
-                let line = plain(&error);
-                if !is_ordinary(&line) && TOLD.is_news(&line) {
-                    tracing::warn!(what, ?key, "sync failed; it will be tried again: {line}");
-                } else {
-                    tracing::debug!(what, ?key, "sync failed again: {line}");
-                }
+                complain(what, &key, &error);
                 queue.add_rate_limited(key.clone());
             }
         }

@@ -14,6 +14,8 @@ use super::{EventNote, EventType, fold::Identity, recent::Recent};
 pub const OBJECT_EVENT_BURST: i32 = 25;
 /// Of these, how many are kept for what is told once, such as how a Job ended; one Event for each of its Pods may not use them up.
 pub const OBJECT_EVENT_RESERVE: i32 = 5;
+/// The same for repeated warnings, which are left a few more: a quota refuses a Pod after many were created.
+pub const OBJECT_WARNING_RESERVE: i32 = 2;
 /// Reasons that one object may have many Events of.
 const REPEATED: [&str; 5] = ["SuccessfulCreate", "SuccessfulDelete", "FailedCreate", "FailedDelete", "SawCompletedJob"];
 /// Seconds until one more Event of a talkative object is written.
@@ -46,7 +48,11 @@ impl Pace {
     pub(super) fn allows(&mut self, note: &EventNote, now: Timestamp) -> bool {
         let object = Identity::of_object(note);
         let before = self.full_at.get(object).map(|(full_at, ())| full_at);
-        let reserve = if REPEATED.contains(&note.reason.as_str()) { OBJECT_EVENT_RESERVE } else { 0 };
+        let reserve = match note.event_type {
+            _ if !REPEATED.contains(&note.reason.as_str()) => 0,
+            EventType::Normal => OBJECT_EVENT_RESERVE,
+            EventType::Warning => OBJECT_WARNING_RESERVE,
+        };
         let interval = SignedDuration::from_secs(OBJECT_EVENT_SECONDS);
         let own = take(before, now, interval, OBJECT_EVENT_BURST, OBJECT_EVENT_BURST - reserve);
         let Some(own) = own else { return false };
@@ -87,14 +93,13 @@ mod tests {
     }
 
     #[test]
-    fn how_a_large_job_ended_is_told() {
-        for (repeated, kind) in [("SuccessfulCreate", EventType::Normal), ("FailedCreate", EventType::Warning)] {
-            let mut pace = Pace::default();
-            let mut said = |reason: &str, kind| pace.allows(&EventNote { reason: reason.into(), ..note("a", kind) }, at(0));
-            let written = (0..100).filter(|_| said(repeated, kind)).count();
-            assert_eq!(written, (OBJECT_EVENT_BURST - OBJECT_EVENT_RESERVE) as usize);
-            assert!(said("Completed", EventType::Normal), "after {repeated}");
-        }
+    fn what_held_up_a_large_job_and_how_it_ended_is_told() {
+        let mut pace = Pace::default();
+        let mut said = |reason: &str, kind| pace.allows(&EventNote { reason: reason.into(), ..note("a", kind) }, at(0));
+        let repeated = [("SuccessfulCreate", EventType::Normal), ("FailedCreate", EventType::Warning)];
+        let written = repeated.map(|(reason, kind)| (0..100).filter(|_| said(reason, kind)).count() as i32);
+        assert_eq!(written, [OBJECT_EVENT_BURST - OBJECT_EVENT_RESERVE, OBJECT_EVENT_RESERVE - OBJECT_WARNING_RESERVE]);
+        assert!(said("Completed", EventType::Normal));
     }
 
     #[test]

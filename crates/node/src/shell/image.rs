@@ -69,12 +69,13 @@ pub async fn ensure(context: &Context, pod: &Pod, container: &Container) -> Obse
 }
 
 async fn pull(context: &Context, pod: &Pod, container: &Container, reference: &str, always: bool) -> Result<Image, Error> {
+    // Before the wait for its turn, which may be that for other downloads.
+    events::normal(context, pod, &container.name, "Pulling", format!("Pulling image {reference:?}"));
     let _turn = context.turns.to_pull(reference).await;
     // Another Pod may have brought it while this one waited.
     if !always && let Some(image) = context.images.get(reference).await? {
         return Ok(image);
     }
-    events::normal(context, pod, &container.name, "Pulling", format!("Pulling image {reference:?}"));
     context.images.pull_with(reference, keyring(context, pod).await).await
 }
 
