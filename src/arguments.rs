@@ -92,6 +92,9 @@ pub struct ServerOptions {
     /// Address of this machine's Node, by which other nodes reach its Pods [default: that of --listen].
     #[arg(long, value_name = "ADDR")]
     pub node_ip: Option<IpAddr>,
+    /// Port on which other servers reach this machine's node for logs and exec; 0 picks a free one.
+    #[arg(long, value_name = "PORT", default_value_t = 0)]
+    pub agent_port: u16,
     /// One more name or address for the server's certificate; may be given again.
     #[arg(long, value_name = "NAME", value_parser = parse_certificate_name)]
     pub tls_san: Vec<String>,

@@ -172,7 +172,12 @@ impl House {
             data_dir: self.node_data.clone(),
             cluster: Some(cluster),
             tls,
-            registration: Registration { identity: data_directory::identity(&plan.state)?, address, ..Registration::default() },
+            registration: Registration {
+                identity: data_directory::identity(&plan.state)?,
+                address,
+                port: plan.agent_port,
+                ..Registration::default()
+            },
             registered: Some(registered),
             max_pods: DEFAULT_MAX_PODS,
             housekeeping: Some(plan.housekeeping),

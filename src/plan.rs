@@ -37,6 +37,8 @@ pub struct Plan {
     pub names: Vec<String>,
     /// Of this machine's Node, where that is not the address that is listened on.
     pub node_ip: Option<IpAddr>,
+    /// On which that node is reached; 0: any.
+    pub agent_port: u16,
     /// Where Pods are not to stay on lost nodes for the usual time.
     pub tolerations: Option<NodeLossTolerations>,
     pub runtime: RuntimeChoice,
@@ -68,6 +70,7 @@ impl Plan {
             housekeeping: Housekeeping::default(),
             names: Vec::new(),
             node_ip: None,
+            agent_port: 0,
             tolerations: None,
             runtime: RuntimeChoice::Own,
             host_image: false,

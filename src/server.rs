@@ -43,6 +43,7 @@ pub async fn main(options: ServerOptions) -> anyhow::Result<()> {
         cni: options.node.cni(),
         names: options.tls_san,
         node_ip: options.node_ip,
+        agent_port: options.agent_port,
         tolerations: Some(NodeLossTolerations {
             not_ready: options.default_not_ready_toleration_seconds.into(),
             unreachable: options.default_unreachable_toleration_seconds.into(),
