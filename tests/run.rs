@@ -82,6 +82,16 @@ fn a_job_that_fails_exits_1_with_the_reason_and_the_last_lines() {
 }
 
 #[test]
+fn a_run_that_is_restarted_at_once_is_printed_once() {
+    let script = "if [ -e /v/ran ]; then echo second; else echo first; touch /v/ran; exit 1; fi";
+    let volume = "        volumeMounts: [{name: v, mountPath: /v}]\n      volumes: [{name: v, emptyDir: {}}]\n";
+    let output = Place::new().run(&(job("again", "", "OnFailure", script) + volume));
+    let mut lines: Vec<&str> = std::str::from_utf8(&output.stdout).unwrap().lines().collect();
+    lines.sort_unstable();
+    assert_eq!(lines, ["first", "second"], "{}", text(&output));
+}
+
+#[test]
 fn a_volume_that_cannot_be_made_is_told() {
     let volume = "        volumeMounts: [{name: v, mountPath: /v}]\n      volumes: [{name: v, secret: {secretName: absent}}]\n";
     let output = Place::new().run(&(job("held", "  activeDeadlineSeconds: 5\n", "Never", "true") + volume));

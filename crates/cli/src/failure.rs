@@ -62,6 +62,11 @@ impl Failure {
         }
     }
 
+    /// Whether a later try may end otherwise: the server is away or overloaded, or what was asked for is too old.
+    pub fn passes(&self) -> bool {
+        matches!(self, Failure::Connection(_)) || matches!(self.code(), 410 | 429 | 500..)
+    }
+
     pub fn is_not_found(&self) -> bool {
         self.code() == 404
     }

@@ -10,13 +10,15 @@ pub const LIST_PAGE: usize = 500;
 pub const RECONNECT_PAUSE: Duration = Duration::from_secs(1);
 /// Consecutive failures of a watch after which the verb gives up.
 pub const RECONNECT_ATTEMPTS: u32 = 10;
+/// A watch without even a bookmark for so long is opened again; servers send one each minute.
+pub const WATCH_SILENCE: Duration = Duration::from_secs(150);
 /// How long `logs job/NAME` waits for the Job's first Pod (kubectl's `--pod-running-timeout`).
 pub const FIRST_POD_TIMEOUT: Duration = Duration::from_secs(20);
 /// Attempts of `apply` when someone else changes the object between its read and its write.
 pub const APPLY_ATTEMPTS: u32 = 5;
 /// Bytes of a manifest read from a file or from standard input.
 pub const MAX_MANIFEST_BYTES: u64 = 32 << 20;
-/// Log lines waiting to be printed by `run`; a full queue slows the readers, nothing is dropped.
+/// Log lines waiting to be printed by `run`; a full queue slows the readers, which lose only what is rotated away meanwhile.
 pub const LOG_QUEUE_LINES: usize = 1024;
 /// Log lines that `run` prints before it looks at changes of Jobs and Pods again.
 pub const LOG_LINES_PER_TURN: usize = 64;

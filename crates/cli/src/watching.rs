@@ -4,7 +4,7 @@
 
 use crate::{
     failure::Failure,
-    limits::{LIST_PAGE, RECONNECT_ATTEMPTS, RECONNECT_PAUSE},
+    limits::{LIST_PAGE, RECONNECT_ATTEMPTS, RECONNECT_PAUSE, WATCH_SILENCE},
     server::{Event, JSON, Server, with_query},
 };
 use futures::{Stream, StreamExt, stream};
@@ -113,7 +113,8 @@ impl State {
             }
             return Ok(());
         };
-        match watch.next().await {
+        // Silence is taken for the end: a server whose machine is gone closes nothing.
+        match tokio::time::timeout(WATCH_SILENCE, watch.next()).await.unwrap_or(None) {
             Some(Ok(event)) => {
                 self.failures = 0;
                 self.fruitful = true;
@@ -145,8 +146,7 @@ impl State {
     /// 410: list again. Lost connections and overload: again after a pause. Everything else is final.
     async fn failed(&mut self, failure: Failure) -> Result<(), Failure> {
         self.failures += 1;
-        let passing = matches!(&failure, Failure::Connection(_)) || matches!(failure.code(), 410 | 429 | 500..);
-        if !passing || self.failures > RECONNECT_ATTEMPTS {
+        if !failure.passes() || self.failures > RECONNECT_ATTEMPTS {
             return Err(failure);
         }
         if failure.code() == 410 {

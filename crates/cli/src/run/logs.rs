@@ -5,9 +5,9 @@
 use super::outcome::containers;
 use crate::{
     failure::Failure,
-    limits::{FAILED_POD_LINES, LOG_ATTEMPTS, LOG_QUEUE_LINES, LOG_RETRY_PAUSE, MAX_LOG_STREAMS},
+    limits::{FAILED_POD_LINES, LOG_ATTEMPTS, LOG_QUEUE_LINES, LOG_RETRY_PAUSE, MAX_LOG_STREAMS, RECONNECT_ATTEMPTS, RECONNECT_PAUSE},
     options::LogsOptions,
-    server::Server,
+    server::{Server, with_query},
     verbs::logs::{Lines, log_path},
 };
 use serde_json::Value;
@@ -88,7 +88,8 @@ impl Logs {
         }
         self.running += 1;
         let options = LogsOptions { follow: !previous, previous, ..LogsOptions::default() };
-        let path = log_path(namespace, pod, container, &options);
+        // The first restart comes at once, and may overtake this request.
+        let path = with_query(&log_path(namespace, pod, container, &options), &[("attempt", &attempt.to_string())]);
         let (server, sender, permits) = (self.server.clone(), self.sender.clone(), self.permits.clone());
         let (pod, container) = (pod.to_string(), container.to_string());
         self.readers.spawn(async move {
@@ -144,10 +145,12 @@ async fn read(server: &Server, path: &str, pod: &str, container: &str, sender: &
         };
         // New lines since the last failure: the log is alive.
         attempt = if sent > before { 1 } else { attempt + 1 };
-        if failure.is_not_found() || attempt > LOG_ATTEMPTS {
+        // A server that is restarted gets as long as the watches give it.
+        let (attempts, pause) = if failure.passes() { (RECONNECT_ATTEMPTS, RECONNECT_PAUSE) } else { (LOG_ATTEMPTS, LOG_RETRY_PAUSE) };
+        if failure.is_not_found() || attempt > attempts {
             return Err(failure);
         }
-        tokio::time::sleep(LOG_RETRY_PAUSE).await;
+        tokio::time::sleep(pause).await;
     }
 }
 

@@ -67,12 +67,17 @@ pub async fn run_in(context: &Context, request: Request, interrupts: impl Stream
         Some(Ok(())) => {
             let drained = tokio::select! {
                 biased;
-                _ = interrupts.next() => Ok(()),
-                result = follower.drain(&mut progress) => result,
+                _ = interrupts.next() => None,
+                result = follower.drain(&mut progress) => Some(result),
             };
             match drained {
-                Err(failure) if !matches!(failure, Failure::ClosedPipe) => broken(&mut progress, &failure),
-                _ => follower.report(&mut progress),
+                None => {
+                    follower.report(&mut progress);
+                    progress.note("interrupted before all logs were printed");
+                    INTERRUPTED
+                }
+                Some(Err(failure)) if !matches!(failure, Failure::ClosedPipe) => broken(&mut progress, &failure),
+                Some(_) => follower.report(&mut progress),
             }
         }
         // Nobody reads the log any more: stop as if interrupted, as other programs do in a pipe.

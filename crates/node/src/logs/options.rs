@@ -20,6 +20,8 @@ pub struct Query {
     pub previous: Option<String>,
     pub limit_bytes: Option<u64>,
     pub stream: Option<String>,
+    /// Ours: the run with this `restartCount`, if it has a log. Which one is the newest may change while a request is on its way.
+    pub attempt: Option<u32>,
 }
 
 /// How to read one log file.

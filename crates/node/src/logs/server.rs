@@ -143,7 +143,9 @@ async fn open(logs: &Logs, namespace: &str, name: &str, container: &str, query: 
     let pod = logs.pod(namespace, name).await.ok_or_else(missing)?;
     let options = query.options(logs.context.clock.now()).map_err(|message| NoLog { code: 422, message })?;
     let directory = logs.context.paths.container_logs(&pod, container);
-    let attempt = which::attempt(&pod, container, query.wants_previous(), &attempts(&directory).await)?;
+    let files = attempts(&directory).await;
+    let usual = which::attempt(&pod, container, query.wants_previous(), &files)?;
+    let attempt = query.attempt.filter(|named| files.contains(named)).unwrap_or(usual);
     let path = logs.context.paths.log(&pod, container, attempt);
     let id = container_id(pod.metadata.uid.as_deref().unwrap_or_default(), container, attempt);
     let logs = logs.clone();
