@@ -20,7 +20,7 @@ fn refusal(arguments: &[&str], uid: Option<u32>) -> String {
     let programs = reachable_by_all();
     let program = programs.path().join("piecework");
     match uid {
-        Some(_) => drop(fs::copy(PIECEWORK, &program).unwrap()),
+        Some(_) => fixture::copy_program(&program),
         None => std::os::unix::fs::symlink(PIECEWORK, &program).unwrap(),
     }
     let mut command = Command::new(program);
@@ -137,7 +137,7 @@ fn a_missing_kubeconfig_is_named() {
     assert!(fixture::is_root(), "this test drops privileges: run it as root");
     let programs = reachable_by_all();
     let program = programs.path().join("piecework");
-    fs::copy(PIECEWORK, &program).unwrap();
+    fixture::copy_program(&program);
     let mut command = Command::new(program);
     command.args(["get", "jobs"]).uid(65534).gid(65534).env_clear().env("KUBECONFIG", "/nonexistent/kubeconfig");
     let output = command.output().unwrap();

@@ -11,7 +11,7 @@ use std::{
     process::{Command, Output, Stdio},
 };
 
-use fixture::{Kubectl, PIECEWORK, Server, busybox_layout, job, newest_kubectl, text};
+use fixture::{Kubectl, Server, busybox_layout, job, newest_kubectl, text};
 use tempfile::TempDir;
 
 /// `nobody`, whom every machine knows.
@@ -29,9 +29,8 @@ impl Place {
         let path = directory.path();
         fs::set_permissions(path, fs::Permissions::from_mode(0o755)).unwrap();
         fs::write(path.join("ids"), ids).unwrap();
-        // The build's directory need not be open to everybody.
         let program = path.join("piecework");
-        fs::hard_link(PIECEWORK, &program).or_else(|_| fs::copy(PIECEWORK, &program).map(drop)).unwrap();
+        fixture::copy_program(&program);
         fs::create_dir(path.join("home")).unwrap();
         fs::create_dir(path.join("tun")).unwrap();
         chown(path.join("home"), Some(USER), Some(USER)).unwrap();
