@@ -10,21 +10,17 @@ macro_rules! json {
     (@list [$($done:expr,)*]) => { $crate::Value::Array(vec![$($done),*]) };
     (@list [$($done:expr,)*] $next:tt $(, $($rest:tt)*)?) => { $crate::json!(@list [$($done,)* $crate::json!($next),] $($($rest)*)?) };
     (@list [$($done:expr,)*] $next:expr $(, $($rest:tt)*)?) => { $crate::json!(@list [$($done,)* $crate::json!($next),] $($($rest)*)?) };
-    (@name ($name:expr)) => { ::std::convert::AsRef::<str>::as_ref(&$name) };
+    (@name ($name:expr)) => { $crate::Text::new(::std::convert::AsRef::<str>::as_ref(&$name)) };
+    (@name $name:literal) => { $crate::Text::new_static($name) };
     (@name $name:tt) => { $crate::json!(@name ($name)) };
-    (@fields $map:ident) => {};
-    (@fields $map:ident $name:tt : $value:tt $(, $($rest:tt)*)?) => {
-        $map.insert($crate::json!(@name $name), $crate::json!($value));
-        $crate::json!(@fields $map $($($rest)*)?);
+    (@fields [$($done:expr,)*]) => { $crate::Value::Object($crate::Map::take_from(&mut [$($done),*])) };
+    (@fields [$($done:expr,)*] $name:tt : $value:tt $(, $($rest:tt)*)?) => {
+        $crate::json!(@fields [$($done,)* ($crate::json!(@name $name), $crate::json!($value)),] $($($rest)*)?)
     };
-    (@fields $map:ident $name:tt : $value:expr $(, $($rest:tt)*)?) => { $crate::json!(@fields $map $name: $value $(, $($rest)*)?) };
+    (@fields $done:tt $name:tt : $value:expr $(, $($rest:tt)*)?) => { $crate::json!(@fields $done $name: $value $(, $($rest)*)?) };
     (null) => { $crate::Value::Null };
     ([$($elements:tt)*]) => { $crate::json!(@list [] $($elements)*) };
     ({}) => { $crate::Value::Object($crate::Map::new()) };
-    ({$($fields:tt)+}) => {{
-        let mut map = $crate::Map::new();
-        $crate::json!(@fields map $($fields)+);
-        $crate::Value::Object(map)
-    }};
+    ({$($fields:tt)+}) => { $crate::json!(@fields [] $($fields)+) };
     ($other:expr) => { $crate::ToValue::to_value(&$other) };
 }

@@ -3,45 +3,63 @@
 //! In: names and values. Out: the same. Never: a copy of shared fields for what changes nothing about them; time that grows with the square
 //! of their number.
 
-use std::{collections::BTreeMap, fmt, ops::Index, sync::Arc};
+use std::{collections::BTreeMap, fmt, mem, ops::Index, sync::Arc};
 
 use either::Either::{self, Left, Right};
 
-use crate::{Text, Value};
+use crate::{
+    Text, Value,
+    field_list::{Field, FieldList},
+};
 
 /// Fields of a JSON object that are kept in a list. More are a tree, where a new one does not move the others.
 const FEW: usize = 32;
 
 /// Copies share their fields until one of them is changed.
-#[derive(Clone, Default)]
-pub struct Map(Option<Arc<Fields>>);
+#[derive(Clone)]
+pub struct Map(Fields);
 
 #[derive(Clone)]
 enum Fields {
     /// Sorted, but searched from its beginning: most names differ by their lengths, which costs less to see than their order.
-    Few(Vec<(Text, Value)>),
-    Many(BTreeMap<Text, Value>),
+    Few(FieldList),
+    Many(Arc<BTreeMap<Text, Value>>),
+}
+
+impl Default for Map {
+    fn default() -> Self {
+        Map::new()
+    }
 }
 
 impl Map {
     pub const fn new() -> Self {
-        Map(None)
+        Map(Fields::Few(FieldList::EMPTY))
     }
 
-    #[inline]
-    fn fields(&self) -> &Fields {
-        static NONE: Fields = Fields::Few(Vec::new());
-        self.0.as_deref().unwrap_or(&NONE)
-    }
-
-    /// From here on they are this map's alone.
-    fn fields_mut(&mut self) -> &mut Fields {
-        Arc::make_mut(self.0.get_or_insert_with(|| Arc::new(Fields::Few(Vec::new()))))
+    /// Leaves blanks. Of equal names the last one counts.
+    pub fn take_from(fields: &mut [(Text, Value)]) -> Self {
+        let ascend = |fields: &[Field]| fields.is_sorted_by(|(one, _), (next, _)| one.bytes().lt(next.bytes()));
+        let mut are_distinct = ascend(fields);
+        if !are_distinct {
+            fields.sort_by(|(one, _), (other, _)| one.cmp(other));
+            are_distinct = ascend(fields);
+        }
+        if are_distinct && fields.len() <= FEW {
+            return Map(Fields::Few(FieldList::take_from(fields)));
+        }
+        let mut map = Map::new();
+        map.extend(fields.iter_mut().map(mem::take));
+        map
     }
 
     /// Whether one is an unchanged copy of the other. Maps that are not may still be equal.
     pub fn is_shared_with(&self, other: &Map) -> bool {
-        std::ptr::eq(self.fields(), other.fields())
+        match (&self.0, &other.0) {
+            (Fields::Few(one), Fields::Few(other)) => std::ptr::eq(&**one, &**other),
+            (Fields::Many(one), Fields::Many(other)) => Arc::ptr_eq(one, other),
+            _ => false,
+        }
     }
 
     pub fn len(&self) -> usize {
@@ -53,7 +71,7 @@ impl Map {
     }
 
     pub fn get(&self, name: &str) -> Option<&Value> {
-        match self.fields() {
+        match &self.0 {
             Fields::Few(list) => position(list, name).map(|at| &list[at].1),
             Fields::Many(tree) => tree.get(name),
         }
@@ -64,10 +82,9 @@ impl Map {
     }
 
     pub fn get_mut(&mut self, name: &str) -> Option<&mut Value> {
-        self.get(name)?;
-        match self.fields_mut() {
-            Fields::Few(list) => position(list, name).map(|at| &mut list[at].1),
-            Fields::Many(tree) => tree.get_mut(name),
+        match &mut self.0 {
+            Fields::Few(list) => position(list, name).map(|at| &mut list.make_mut()[at].1),
+            Fields::Many(tree) => tree.contains_key(name).then(|| Arc::make_mut(tree))?.get_mut(name),
         }
     }
 
@@ -83,64 +100,62 @@ impl Map {
     /// Out: the value that it had.
     pub fn insert(&mut self, name: impl Into<Text>, value: Value) -> Option<Value> {
         let (field, is_new) = self.field(name.into());
-        Some(std::mem::replace(field, value)).filter(|_| !is_new)
+        Some(mem::replace(field, value)).filter(|_| !is_new)
     }
 
     /// Out: its value, and whether it is new, and null.
     fn field(&mut self, name: Text) -> (&mut Value, bool) {
-        let fields = self.fields_mut();
+        let fields = &mut self.0;
         if let Fields::Few(list) = fields
             && list.len() >= FEW
         {
-            *fields = Fields::Many(std::mem::take(list).into_iter().collect());
+            *fields = Fields::Many(Arc::new(list.iter().cloned().collect()));
         }
         match fields {
             Fields::Few(list) => {
                 let known = position(list, &name);
                 let at = known.unwrap_or_else(|| {
                     // From the end: fields mostly come in their order.
-                    let at = list.iter().rposition(|(earlier, _)| *earlier < name).map_or(0, |before| before + 1);
+                    let at = list.iter().rposition(|(earlier, _)| earlier.bytes().lt(name.bytes())).map_or(0, |before| before + 1);
                     list.insert(at, (name, Value::Null));
                     at
                 });
-                (&mut list[at].1, known.is_none())
+                (&mut list.make_mut()[at].1, known.is_none())
             }
             Fields::Many(tree) => {
                 let is_new = !tree.contains_key(&name);
-                (tree.entry(name).or_default(), is_new)
+                (Arc::make_mut(tree).entry(name).or_default(), is_new)
             }
         }
     }
 
     pub fn remove(&mut self, name: &str) -> Option<Value> {
-        self.get(name)?;
-        match self.fields_mut() {
+        match &mut self.0 {
             Fields::Few(list) => position(list, name).map(|at| list.remove(at).1),
-            Fields::Many(tree) => tree.remove(name),
+            Fields::Many(tree) => tree.contains_key(name).then(|| Arc::make_mut(tree))?.remove(name),
         }
     }
 
     /// `keep` sees the fields in their order.
     pub fn retain(&mut self, mut keep: impl FnMut(&Text, &mut Value) -> bool) {
-        match self.0.as_mut().map(Arc::make_mut) {
-            Some(Fields::Few(list)) => list.retain_mut(|(name, value)| keep(name, value)),
-            Some(Fields::Many(tree)) => tree.retain(keep),
-            None => {}
+        match &mut self.0 {
+            Fields::Few(list) => list.retain(|(name, value)| keep(name, value)),
+            Fields::Many(tree) => Arc::make_mut(tree).retain(keep),
         }
     }
 
     #[inline]
     pub fn iter(&self) -> Iter<'_> {
-        Iter(match self.fields() {
+        Iter(match &self.0 {
             Fields::Few(list) => Left(list.iter()),
             Fields::Many(tree) => Right(tree.iter()),
         })
     }
 
     pub fn iter_mut(&mut self) -> impl Iterator<Item = (&Text, &mut Value)> {
-        match self.fields_mut() {
-            Fields::Few(list) => Left(list.iter_mut().map(|(name, value)| (&*name, value))),
-            Fields::Many(tree) => Right(tree.iter_mut()),
+        match &mut self.0 {
+            Fields::Few(list) => Left(list.make_mut().iter_mut().map(|(name, value)| (&*name, value))),
+            Fields::Many(tree) => Right(Arc::make_mut(tree).iter_mut()),
         }
     }
 
@@ -200,9 +215,9 @@ impl IntoIterator for Map {
     type IntoIter = Either<std::vec::IntoIter<(Text, Value)>, std::collections::btree_map::IntoIter<Text, Value>>;
 
     fn into_iter(self) -> Self::IntoIter {
-        match self.0.map_or(Fields::Few(Vec::new()), Arc::unwrap_or_clone) {
-            Fields::Few(list) => Left(list.into_iter()),
-            Fields::Many(tree) => Right(tree.into_iter()),
+        match self.0 {
+            Fields::Few(mut list) => Left(Vec::from_iter(list.make_mut().iter_mut().map(mem::take)).into_iter()),
+            Fields::Many(tree) => Right(Arc::unwrap_or_clone(tree).into_iter()),
         }
     }
 }
@@ -218,9 +233,7 @@ impl<N: Into<Text>> Extend<(N, Value)> for Map {
 
 impl<N: Into<Text>> FromIterator<(N, Value)> for Map {
     fn from_iter<I: IntoIterator<Item = (N, Value)>>(fields: I) -> Self {
-        let mut map = Map::new();
-        map.extend(fields);
-        map
+        Map::take_from(&mut Vec::from_iter(fields.into_iter().map(|(name, value)| (name.into(), value))))
     }
 }
 

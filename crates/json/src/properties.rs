@@ -4,7 +4,7 @@
 use proptest::prelude::*;
 use serde_json::Value as Model;
 
-use crate::{Map, Value, from_value, json, to_value};
+use crate::{Excerpt, Map, Value, fields_of, from_usual, from_value, json, to_value};
 
 /// Few enough to meet again, more than a list holds; with and without an allocation.
 fn name() -> impl Strategy<Value = String> {
@@ -19,6 +19,7 @@ fn model() -> impl Strategy<Value = Model> {
         any::<u64>().prop_map(Model::from),
         any::<i16>().prop_map(|quarters| Model::from(f64::from(quarters) / 4.0)),
         any::<String>().prop_map(Model::from),
+        r#"[ -#\x00\n\x1f\x7f\[\]\\{},:é]{0,20}"#.prop_map(Model::from),
     ];
     scalar.prop_recursive(3, 100, 20, |inner| {
         prop_oneof![
@@ -28,7 +29,37 @@ fn model() -> impl Strategy<Value = Model> {
     })
 }
 
+/// Mostly no JSON any more, but close to it.
+fn damaged() -> impl Strategy<Value = String> {
+    let edit = (any::<prop::sample::Index>(), 0..3_usize, r#"[ \n\t"\[\]\\{},:01.eu+é-]{0,2}"#);
+    (model(), prop::collection::vec(edit, 1..3)).prop_map(|(model, edits)| {
+        let mut text = Vec::from_iter(model.to_string().chars());
+        for (place, removed, added) in edits {
+            let at = place.index(text.len() + 1);
+            text.splice(at..text.len().min(at + removed), added.chars());
+        }
+        text.into_iter().collect()
+    })
+}
+
 proptest! {
+    #[test]
+    fn usual_text_is_read_and_written_without_serde(model in model()) {
+        let (text, mut written) = (model.to_string(), Vec::new());
+        from_usual(text.as_bytes()).unwrap().write(&mut written);
+        prop_assert_eq!(written, text.as_bytes());
+        let fields = model.as_object().into_iter().flatten().map(|(name, value)| (name.as_str(), value.to_string()));
+        prop_assert!(fields_of(&text).map(|(name, value)| (name, value.to_owned())).eq(fields));
+        prop_assert_eq!(Excerpt::AllBut(&[]).of(&text), Some(text));
+    }
+
+    #[test]
+    fn other_text_is_read_as_by_serde_or_not_at_all(text in damaged()) {
+        let model = serde_json::from_str::<Value>(&text).ok();
+        prop_assert!(from_usual(text.as_bytes()).is_none_or(|value| Some(value) == model));
+        prop_assert!(Excerpt::AllBut(&[]).of(&text).is_none_or(|excerpt| serde_json::from_str(&excerpt).ok() == model));
+    }
+
     #[test]
     fn every_way_in_and_out_agrees(model in model()) {
         let value = Value::from(model.clone());
@@ -87,5 +118,46 @@ fn literals_and_pointers() {
     assert_eq!(value.to_string(), r#"{"a/~":[null,-1,2,{"b":null},[]],"a/~a/~":true,"c":{}}"#);
     for pointer in ["", "/a~1~0/1", "/a~1~0/3/b", "/a~1~0/9", "/c/", "c", "/missing/0"] {
         assert_eq!(value.pointer(pointer).map(Model::from).as_ref(), Model::from(&value).pointer(pointer), "{pointer}");
+    }
+}
+
+#[test]
+fn what_is_unusual() {
+    let deep = "[".repeat(100_000);
+    for text in [
+        r#"{"a":1,"b":2,"\u0061":3}"#,
+        r#"{"a": 1}"#,
+        r#"{"a":1,}"#,
+        "[1,]",
+        "01",
+        "1e999",
+        "\"\t\"",
+        r#""\ud800""#,
+        r#""\é""#,
+        r#""\"#,
+        "{}{}",
+        "",
+        &deep,
+    ] {
+        assert_eq!(from_usual(text.as_bytes()), None, "{text}");
+    }
+    assert_eq!(from_usual(b"{\"b\":1,\"a\":2}\n"), Some(json!({"a": 0, "b": 1, "a": 2})));
+}
+
+#[test]
+fn excerpts() {
+    use Excerpt::{All, AllBut, Nothing, Only};
+    const WANTED: Excerpt = AllBut(&[("a", Nothing), ("b", Only(&[("c", All)]))]);
+    let rows = [
+        (r#"{"a":{"x":["}\"]"]},"z":{"a":1}}"#, Some(r#"{"z":{"a":1}}"#)),
+        (r#"{"b":[{"c":[1],"d":2},{"d":3},null,[{"d":4}]],"a":1}"#, Some(r#"{"b":[{"c":[1]},{},null,[{"d":4}]]}"#)),
+        (r#"{"b":[],"z":","}"#, Some(r#"{"b":[],"z":","}"#)),
+        (r#"{"b": {"d":1}}"#, None),
+        (r#"{"b":{"\u0063":1}}"#, None),
+        (r#"{"a":{"#, None),
+        (r#"{"a":1},"more":{}"#, None),
+    ];
+    for (text, excerpt) in rows {
+        assert_eq!(WANTED.of(text).as_deref(), excerpt, "{text}");
     }
 }

@@ -13,7 +13,7 @@ use crate::{Map, Text, Value};
 
 /// Errors: what is no JSON, such as a map whose keys are no texts.
 pub fn to_value(typed: impl Serialize) -> serde_json::Result<Value> {
-    serde_json::from_str(&serde_json::to_string(&typed)?)
+    crate::from_slice(&serde_json::to_vec(&typed)?)
 }
 
 /// Errors: the value has another shape than the type.
