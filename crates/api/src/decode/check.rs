@@ -8,7 +8,7 @@ use std::fmt::{self, Display, Formatter, Write};
 use piecework_json::{Map, Value};
 
 use super::{MAXIMUM_REPORTED_FIELDS, scalars};
-use crate::schema::{Definition, DefinitionId, Type};
+use crate::schema::{Definition, DefinitionId, Field, Type};
 
 /// The most objects within one. Three bytes of a body make one, and defaults, owners and faults make kilobytes of each.
 pub const MAXIMUM_OBJECTS: usize = 100_000;
@@ -50,8 +50,12 @@ impl Checker {
             if fault.is_some() {
                 return false;
             }
+            let field = definition.field(name);
+            if field.is_some_and(|field| self.passes(field, value)) {
+                return true;
+            }
             let length = self.enter(name);
-            let kept = match definition.field(name) {
+            let kept = match field {
                 Some(field) => match self.value(definition, &field.field_type, value.take()) {
                     Ok(Some(checked)) if self.keeps_empty || !field.says_nothing(&checked) => {
                         *value = checked;
@@ -75,6 +79,14 @@ impl Checker {
             kept
         });
         fault.map_or(Ok(Value::Object(map)), Err)
+    }
+
+    /// Whether there is nothing to change and nothing to say, as nearly always. Then the value stays shared with the stored one.
+    fn passes(&mut self, field: &Field, value: &Value) -> bool {
+        let objects = if field.says_nothing(value) { None } else { objects_if_normal(&field.field_type, value) };
+        let objects = objects.filter(|more| self.objects + more <= MAXIMUM_OBJECTS);
+        self.objects += objects.unwrap_or(0);
+        objects.is_some()
     }
 
     /// `parent` is the object that the path's field belongs to: messages name it. None stands for null.
@@ -121,6 +133,20 @@ impl Checker {
         }
         self.path.push_str(name);
         length
+    }
+}
+
+/// How many objects a value has that is as the checker would leave it; None of any other.
+fn objects_if_normal(expected: &Type, value: &Value) -> Option<usize> {
+    match (expected, value) {
+        (_, Value::Null) => None,
+        (Type::Object(id), Value::Object(map)) => map.iter().try_fold(1, |objects, (name, value)| {
+            let field = id.get().field(name).filter(|field| !field.says_nothing(value))?;
+            Some(objects + objects_if_normal(&field.field_type, value)?)
+        }),
+        (Type::List(element), Value::Array(list)) => list.iter().map(|item| objects_if_normal(element, item)).sum(),
+        (Type::Map(element), Value::Object(map)) => map.values().map(|item| objects_if_normal(element, item)).sum(),
+        _ => scalars::is_normal(expected, value).then_some(0),
     }
 }
 

@@ -34,6 +34,14 @@ pub(crate) fn json_kind(value: &Value) -> &'static str {
     }
 }
 
+/// Whether `check` would surely give it back as it is.
+pub(super) fn is_normal(expected: &Type, value: &Value) -> bool {
+    match (expected, value) {
+        (Type::String, Value::String(_)) | (Type::Bool, Value::Bool(_)) => true,
+        _ => matches!(check(expected, value.clone()), Ok(Some(checked)) if checked == *value),
+    }
+}
+
 pub(super) fn check(expected: &Type, value: Value) -> Result<Option<Value>, Fault> {
     match (expected, value) {
         (Type::Any, value) if is_deeper(&value, MAXIMUM_FREE_DEPTH) => {
@@ -123,15 +131,16 @@ fn time(text: Text, format: &str, canonical: &[u8]) -> Result<Option<Value>, Fau
 }
 
 /// Whether a time of the canonical shape surely exists, so that to parse it and to write it again would change nothing. Calendars are the
-/// parser's business: days that not every month has are left to it, and so are far years and leap seconds.
+/// parser's business: leap days are left to it, and so are far years and leap seconds.
 fn is_plain_moment(text: &[u8]) -> bool {
-    let two_digits = |at: usize, least: &[u8], most: &[u8]| (least..=most).contains(&&text[at..at + 2]);
-    matches!(text[0], b'1' | b'2')
-        && two_digits(5, b"01", b"12")
-        && two_digits(8, b"01", b"28")
-        && two_digits(11, b"00", b"23")
-        && two_digits(14, b"00", b"59")
-        && two_digits(17, b"00", b"59")
+    let [month, day, hour, minute, second] = [5, 8, 11, 14, 17].map(|at| (text[at] - b'0') * 10 + (text[at + 1] - b'0'));
+    let days = match month {
+        2 => 28,
+        4 | 6 | 9 | 11 => 30,
+        1..=12 => 31,
+        _ => 0,
+    };
+    matches!(text[0], b'1' | b'2') && (1..=days).contains(&day) && hour < 24 && minute < 60 && second < 60
 }
 
 /// Whether a text has the pattern's length and characters, where 0 stands for any digit.

@@ -53,7 +53,7 @@ pub fn apply(kind: &Kind, live: Option<&Value>, config: &Value, author: &Author<
         && entries.is_empty()
     {
         let fields = creation::fields(kind, live, author.subresource);
-        entries.push(Entry { manager: BEFORE_FIRST_APPLY.to_owned(), fields, ..entry(kind, author, Operation::Update) });
+        entries.push(Entry { manager: BEFORE_FIRST_APPLY.into(), fields, ..entry(kind, author, Operation::Update) });
     }
     let live = live.unwrap_or(&nothing);
     let mut own = entry(kind, author, Operation::Apply);
@@ -126,7 +126,7 @@ impl Applied {
             owners == unmoved && *new == *old
         });
         if !same {
-            author.time.clone_into(&mut own.time);
+            own.time = author.time.into();
             super::put(new, list(own));
         }
     }
@@ -134,11 +134,11 @@ impl Applied {
 
 fn entry(kind: &Kind, author: &Author<'_>, operation: Operation) -> Entry {
     Entry {
-        manager: author.manager.to_owned(),
+        manager: author.manager.into(),
         operation,
-        api_version: kind.api_version(),
-        time: author.time.to_owned(),
-        subresource: author.subresource.to_owned(),
+        api_version: kind.api_version().into(),
+        time: author.time.into(),
+        subresource: author.subresource.into(),
         fields: Value::Null,
     }
 }

@@ -3,7 +3,7 @@
 
 use std::cmp::Ordering;
 
-use piecework_json::{Map, Value, json};
+use piecework_json::{Map, Text, Value, json};
 
 use super::fields_v1;
 use super::set::FieldSet;
@@ -26,19 +26,19 @@ pub(super) enum Operation {
 
 #[derive(Debug, Clone, PartialEq)]
 pub(super) struct Entry {
-    pub(super) manager: String,
+    pub(super) manager: Text,
     pub(super) operation: Operation,
-    pub(super) api_version: String,
+    pub(super) api_version: Text,
     /// RFC 3339, empty when unknown.
-    pub(super) time: String,
-    pub(super) subresource: String,
+    pub(super) time: Text,
+    pub(super) subresource: Text,
     /// FieldsV1, as written.
     pub(super) fields: Value,
 }
 
 impl Entry {
     fn parse(value: &Value) -> Option<Self> {
-        let text = |field: &str| value[field].as_str().unwrap_or("").to_owned();
+        let text = |field: &str| Text::new(value[field].as_str().unwrap_or(""));
         let operation = match value["operation"].as_str()? {
             "Apply" => Operation::Apply,
             "Update" => Operation::Update,
@@ -59,19 +59,15 @@ impl Entry {
     }
 
     fn print(self) -> Value {
-        let mut map = Map::new();
-        map.insert("manager", json!(self.manager));
-        map.insert("operation", json!(if self.operation == Operation::Apply { "Apply" } else { "Update" }));
-        map.insert("apiVersion", json!(self.api_version));
-        if !self.time.is_empty() {
-            map.insert("time", json!(self.time));
-        }
-        map.insert("fieldsType", json!("FieldsV1"));
-        map.insert("fieldsV1", self.fields);
-        if !self.subresource.is_empty() {
-            map.insert("subresource", json!(self.subresource));
-        }
-        Value::Object(map)
+        let fields = [
+            ("apiVersion", self.api_version.into()),
+            ("fieldsType", "FieldsV1".into()),
+            ("fieldsV1", self.fields),
+            ("manager", self.manager.into()),
+            ("operation", json!(if self.operation == Operation::Apply { "Apply" } else { "Update" })),
+        ];
+        let optional = [("subresource", self.subresource), ("time", self.time)].into_iter().filter(|(_, text)| !text.is_empty());
+        Value::Object(fields.into_iter().chain(optional.map(|(name, text)| (name, text.into()))).collect())
     }
 
     /// Whether both are the same owner. An applier stays the same one when it applies in another version.
@@ -161,8 +157,7 @@ fn fold(entries: &mut Vec<Entry>) {
                 let mut set = bucket.set();
                 set.extend(&entry.set());
                 bucket.fields = fields_v1::encode(&set);
-                ANCIENT_CHANGES.clone_into(&mut bucket.manager);
-                bucket.subresource.clear();
+                (bucket.manager, bucket.subresource) = (ANCIENT_CHANGES.into(), Text::default());
             }
             _ => kept.push(entry),
         }

@@ -148,11 +148,11 @@ fn hand_over(list: &mut Vec<Entry>, own: Entry, changed: &FieldSet, removed: &Fi
 
 fn update_entry(kind: &Kind, author: &Author<'_>, fields: Value) -> Entry {
     Entry {
-        manager: author.manager.to_owned(),
+        manager: author.manager.into(),
         operation: Operation::Update,
-        api_version: kind.api_version(),
-        time: author.time.to_owned(),
-        subresource: author.subresource.to_owned(),
+        api_version: kind.api_version().into(),
+        time: author.time.into(),
+        subresource: author.subresource.into(),
         fields,
     }
 }
@@ -193,8 +193,9 @@ fn disown_metadata(set: &mut FieldSet) {
 /// Sets the list; an empty one is left out.
 fn put(object: &mut Value, list: Value) {
     let Some(metadata) = object.get_mut("metadata").and_then(Value::as_object_mut) else { return };
-    metadata.remove(FIELD);
     if list.as_array().is_some_and(|list| !list.is_empty()) {
         metadata.insert(FIELD, list);
+    } else {
+        metadata.remove(FIELD);
     }
 }

@@ -3,13 +3,13 @@
 
 use std::fmt;
 
-use piecework_json::{Map, Value};
+use piecework_json::{Map, Text, Value};
 
 /// A step, ordered as in published documents: names, then items by key, items by value, items by place.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum PathElement {
     /// A field of an object, or a key of a map.
-    Field(String),
+    Field(Text),
     /// An item of a list that is a map: its key fields as a JSON object with sorted names.
     Key(String),
     /// An item of a list that is a set: the value as JSON.
@@ -20,7 +20,7 @@ pub(super) enum PathElement {
 
 impl PathElement {
     pub(super) fn field(name: &str) -> Self {
-        PathElement::Field(name.to_owned())
+        PathElement::Field(name.into())
     }
 
     /// The item of a set with that value.
@@ -52,19 +52,19 @@ impl PathElement {
     }
 
     /// The text of FieldsV1.
-    pub(super) fn text(&self) -> String {
+    pub(super) fn text(&self) -> Text {
         match self {
             PathElement::Field(name) => field_text(name),
-            PathElement::Key(key) => ["k:", key].concat(),
-            PathElement::Value(value) => ["v:", value].concat(),
-            PathElement::Index(index) => format!("i:{index}"),
+            PathElement::Key(key) => ["k:", key].concat().into(),
+            PathElement::Value(value) => ["v:", value].concat().into(),
+            PathElement::Index(index) => format!("i:{index}").into(),
         }
     }
 }
 
 /// A field in FieldsV1.
-pub(super) fn field_text(name: &str) -> String {
-    ["f:", name].concat()
+pub(super) fn field_text(name: &str) -> Text {
+    Text::from_iter(["f:", name])
 }
 
 /// As messages about conflicts print it: `.image`, `[name="a"]`, `[containerPort=80,protocol="TCP"]`, `[="x"]`, `[0]`.

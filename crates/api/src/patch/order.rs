@@ -8,32 +8,32 @@
 
 use std::collections::BTreeMap;
 
-use piecework_json::Value;
+use piecework_json::{Text, Value};
 
 /// What makes two elements one: the text of the merge key (so `8080` from YAML and from JSON are one key), or the value itself.
 /// None for an element without its key: it equals nothing.
-pub(super) fn identity(element: &Value, merge_key: Option<&str>) -> Option<String> {
+pub(super) fn identity(element: &Value, merge_key: Option<&str>) -> Option<Text> {
     match merge_key {
         Some(key) => match &element[key] {
             Value::Null => None,
             value => Some(key_text(value)),
         },
-        None => Some(element.to_string()),
+        None => Some(element.to_string().into()),
     }
 }
 
 /// The text by which merge keys compare.
-pub(super) fn key_text(value: &Value) -> String {
-    value.as_str().map_or_else(|| value.to_string(), str::to_owned)
+pub(super) fn key_text(value: &Value) -> Text {
+    if let Value::String(text) = value { text.clone() } else { value.to_string().into() }
 }
 
 /// The identities of a list in order (None: an element without its key).
-pub(super) fn identities(list: &[Value], merge_key: Option<&str>) -> Vec<Option<String>> {
+pub(super) fn identities(list: &[Value], merge_key: Option<&str>) -> Vec<Option<Text>> {
     list.iter().map(|element| identity(element, merge_key)).collect()
 }
 
 /// The place of each identity; the first counts.
-pub(super) fn places(identities: &[Option<String>]) -> BTreeMap<&str, usize> {
+pub(super) fn places(identities: &[Option<Text>]) -> BTreeMap<&str, usize> {
     let mut places = BTreeMap::new();
     for (place, identity) in identities.iter().enumerate() {
         if let Some(identity) = identity {
@@ -46,8 +46,8 @@ pub(super) fn places(identities: &[Option<String>]) -> BTreeMap<&str, usize> {
 /// See the module's head. Elements never get lost or doubled.
 pub(super) fn arrange(
     elements: Vec<Value>,
-    patch_order: &[Option<String>],
-    server_order: &[Option<String>],
+    patch_order: &[Option<Text>],
+    server_order: &[Option<Text>],
     merge_key: Option<&str>,
 ) -> Vec<Value> {
     let (patch_places, server_places) = (places(patch_order), places(server_order));

@@ -72,19 +72,23 @@ impl Shape {
         }
     }
 
-    fn member(self, name: &str) -> (Option<&'static Type>, PatchStrategy) {
+    fn member(self, name: &str) -> (Option<&'static Type>, &'static PatchStrategy) {
+        static NONE: PatchStrategy = PatchStrategy { merge: false, replace: false, retain_keys: false, merge_key: None };
         match self {
             Shape::Object(definition) => match definition.field(name) {
-                Some(field) => (Some(&field.field_type), field.patch.clone()),
-                None => (None, PatchStrategy::default()),
+                Some(field) => (Some(&field.field_type), &field.patch),
+                None => (None, &NONE),
             },
-            Shape::Values(element) => (Some(element), PatchStrategy::default()),
-            Shape::Unknown => (None, PatchStrategy::default()),
+            Shape::Values(element) => (Some(element), &NONE),
+            Shape::Unknown => (None, &NONE),
         }
     }
 }
 
 fn merge_maps(shape: Shape, mut original: Map, mut patch: Map) -> Result<Map, Fault> {
+    if original.is_empty() && patch.iter().all(|(key, value)| !key.starts_with('$') && !value.is_null()) {
+        return addition(shape, patch);
+    }
     match patch.remove(PATCH) {
         None => {}
         Some(Value::String(directive)) if directive == "merge" => {}
@@ -95,33 +99,31 @@ fn merge_maps(shape: Shape, mut original: Map, mut patch: Map) -> Result<Map, Fa
     if let Some(keys) = patch.remove(RETAIN_KEYS) {
         retain_keys(&mut original, &patch, &keys)?;
     }
-    let mut orders: BTreeMap<String, Vec<Option<String>>> = BTreeMap::new();
-    let mut deleted: BTreeSet<Text> = BTreeSet::new();
-    let mut members: Vec<(Text, Value)> = Vec::new();
-    for (key, value) in patch {
+    let mut orders: BTreeMap<String, Vec<Option<Text>>> = BTreeMap::new();
+    let mut members = Vec::with_capacity(patch.len());
+    for (key, value) in &patch {
         if let Some(field) = key.strip_prefix(SET_ELEMENT_ORDER) {
-            let Value::Array(elements) = value else { return Err(Fault::NotAList(key.into())) };
+            let Value::Array(elements) = value else { return Err(Fault::NotAList(key.to_string())) };
             let (_, strategy) = shape.member(field);
-            orders.insert(field.to_owned(), order::identities(&elements, strategy.merge_key.as_deref()));
+            orders.insert(field.to_owned(), order::identities(elements, strategy.merge_key.as_deref()));
         } else if let Some(field) = key.strip_prefix(DELETE_FROM_PRIMITIVE_LIST) {
-            let Value::Array(elements) = value else { return Err(Fault::NotAList(key.into())) };
+            let Value::Array(elements) = value else { return Err(Fault::NotAList(key.to_string())) };
             if let Some(Value::Array(list)) = original.get_mut(field) {
                 let unwanted: BTreeSet<String> = elements.iter().map(Value::to_string).collect();
                 list.retain(|item| !unwanted.contains(&item.to_string()));
             }
         } else if value.is_null() {
-            deleted.insert(key);
+            original.remove(key);
         } else {
             members.push((key, value));
         }
     }
-    original.retain(|key, _| !deleted.contains(key));
+
     for (key, value) in members {
-        let (member_type, strategy) = shape.member(&key);
-        let present = original.get_mut(&key).map(Value::take);
+        let (member_type, strategy) = shape.member(key);
+        let member = original.get_or_insert_with(key.clone(), Value::default);
         let element_order = orders.get(key.as_str()).map(Vec::as_slice);
-        let merged = merge_member(&key, member_type, &strategy, present, value, element_order)?;
-        original.insert(key, merged);
+        *member = merge_member(key, member_type, strategy, Some(member.take()), value.clone(), element_order)?;
     }
     // An order for a list that the patch itself leaves alone, or for what merging above left.
     for (field, elements) in &orders {
@@ -133,6 +135,18 @@ fn merge_maps(shape: Shape, mut original: Map, mut patch: Map) -> Result<Map, Fa
         }
     }
     Ok(original)
+}
+
+/// A map without directives and nulls of its own where there was none: only what lies deeper may differ from the patch.
+fn addition(shape: Shape, mut patch: Map) -> Result<Map, Fault> {
+    let is_nested = |value: &Value| value.is_object() || value.is_array();
+    if patch.values().any(is_nested) {
+        for (key, value) in patch.iter_mut().filter(|(_, value)| is_nested(value)) {
+            let (member_type, strategy) = shape.member(key);
+            *value = merge_member(key, member_type, strategy, None, value.take(), None)?;
+        }
+    }
+    Ok(patch)
 }
 
 /// `$retainKeys`: every other key of the original goes; the patch may only set retained keys.
@@ -154,7 +168,7 @@ fn merge_member(
     strategy: &PatchStrategy,
     present: Option<Value>,
     patch: Value,
-    element_order: Option<&[Option<String>]>,
+    element_order: Option<&[Option<Text>]>,
 ) -> Result<Value, Fault> {
     match patch {
         // The zone of free-form JSON: stored as it is.
@@ -218,7 +232,7 @@ fn merge_lists(
     merge_key: Option<&str>,
     original: Vec<Value>,
     patch: Vec<Value>,
-    element_order: Option<&[Option<String>]>,
+    element_order: Option<&[Option<Text>]>,
 ) -> Result<Vec<Value>, Fault> {
     let server_order = order::identities(&original, merge_key);
     let Some(merge_key) = merge_key else {
@@ -227,17 +241,17 @@ fn merge_lists(
         }
         let patch_order = order::identities(&patch, None);
         check_order(field, &patch_order, element_order)?;
-        let mut known: BTreeSet<String> = server_order.iter().flatten().cloned().collect();
+        let mut known: BTreeSet<Text> = server_order.iter().flatten().cloned().collect();
         let mut merged = original;
-        merged.extend(patch.into_iter().filter(|item| known.insert(item.to_string())));
+        merged.extend(patch.into_iter().filter(|item| known.insert(item.to_string().into())));
         return Ok(order::arrange(merged, &patch_order, &server_order, None));
     };
     let plan = ListPlan::read(patch, merge_key)?;
     let mut merged = if plan.replace_list { Vec::new() } else { original };
     merged.retain(|item| order::identity(item, Some(merge_key)).is_none_or(|identity| !plan.removed.contains(&identity)));
     let identities = order::identities(&merged, Some(merge_key));
-    let mut place_of: BTreeMap<String, usize> =
-        order::places(&identities).into_iter().map(|(identity, place)| (identity.to_owned(), place)).collect();
+    let mut place_of: BTreeMap<Text, usize> =
+        order::places(&identities).into_iter().map(|(identity, place)| (identity.into(), place)).collect();
     let mut patch_order = Vec::with_capacity(plan.elements.len());
     let mut merges: BTreeMap<usize, usize> = BTreeMap::new();
     for (key, element) in plan.elements {
@@ -271,9 +285,9 @@ struct ListPlan {
     /// `{"$patch": "replace"}` on its own: nothing of the original stays.
     replace_list: bool,
     /// Keys of elements to delete, or to replace as a whole.
-    removed: BTreeSet<String>,
+    removed: BTreeSet<Text>,
     /// (key, element) to merge or to add.
-    elements: Vec<(String, Map)>,
+    elements: Vec<(Text, Map)>,
 }
 
 impl ListPlan {
@@ -304,7 +318,7 @@ impl ListPlan {
     }
 }
 
-fn key_of(map: &Map, merge_key: &str) -> Result<String, Fault> {
+fn key_of(map: &Map, merge_key: &str) -> Result<Text, Fault> {
     match map.get(merge_key) {
         Some(key) if !key.is_null() => Ok(order::key_text(key)),
         _ => Err(Fault::NoMergeKey(Value::Object(map.clone()).to_string(), merge_key.to_owned())),
@@ -312,7 +326,7 @@ fn key_of(map: &Map, merge_key: &str) -> Result<String, Fault> {
 }
 
 /// The elements of the patch must be part of `$setElementOrder`, in the same relative order.
-fn check_order(field: &str, patch: &[Option<String>], element_order: Option<&[Option<String>]>) -> Result<(), Fault> {
+fn check_order(field: &str, patch: &[Option<Text>], element_order: Option<&[Option<Text>]>) -> Result<(), Fault> {
     let Some(element_order) = element_order else { return Ok(()) };
     let mut rest = element_order.iter();
     for element in patch {

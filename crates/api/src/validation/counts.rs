@@ -41,6 +41,9 @@ pub fn excess(kind: &Kind, new: &Value, old: Option<&Value>) -> Option<FieldErro
     }) {
         return None;
     }
+    if objects(new) <= MAXIMUM_CONTAINERS {
+        return None;
+    }
     let types = |object: &Value| {
         let mut found = Vec::new();
         schema::definition(kind.definition).into_iter().for_each(|definition| collect(definition, object, &mut found));
@@ -52,6 +55,15 @@ pub fn excess(kind: &Kind, new: &Value, old: Option<&Value>) -> Option<FieldErro
         let (now, before) = (count(&now, name), old.map_or(0, |old| count(&types(old), name)));
         (now > before.max(*most)).then(|| FieldError::too_many(*field, now, *most))
     })
+}
+
+/// Of all types together. Nearly always fewer than the least bound.
+fn objects(value: &Value) -> usize {
+    match value {
+        Value::Object(map) => 1 + map.values().map(objects).sum::<usize>(),
+        Value::Array(list) => list.iter().map(objects).sum(),
+        _ => 0,
+    }
 }
 
 fn collect(definition: &'static Definition, object: &Value, found: &mut Vec<&'static Definition>) {

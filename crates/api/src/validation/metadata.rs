@@ -18,8 +18,25 @@ const NEEDS_DOMAIN: &str = "name is neither a standard finalizer name nor is it 
 /// The detail of every refused change of an immutable field.
 pub const IMMUTABLE: &str = "field is immutable";
 
-/// Rules of one object on its own.
-pub fn create(kind: &Kind, object: &Value, errors: &mut Vec<FieldError>) {
+/// Rules of one object on its own. What is as in `old` has passed them before.
+pub fn create(kind: &Kind, object: &Value, old: Option<&Value>, errors: &mut Vec<FieldError>) {
+    let (metadata, before) = (&object["metadata"], old.map(|old| &old["metadata"]));
+    let is_new = |fields: &[&str]| before.is_none_or(|before| fields.iter().any(|field| metadata[field] != before[field]));
+    if is_new(&["name", "generateName", "namespace"]) {
+        identity(kind, object, errors);
+    }
+    if is_new(&["labels", "annotations"]) {
+        labels_and_annotations(metadata, "metadata", errors);
+    }
+    if is_new(&["ownerReferences"]) {
+        owner_references(metadata, errors);
+    }
+    if is_new(&["finalizers"]) {
+        finalizers(metadata, errors);
+    }
+}
+
+fn identity(kind: &Kind, object: &Value, errors: &mut Vec<FieldError>) {
     let name_rule = match (kind.group, kind.kind) {
         (_, "Namespace") => names::dns_label,
         (_, "Service") => super::service::name,
@@ -54,9 +71,6 @@ pub fn create(kind: &Kind, object: &Value, errors: &mut Vec<FieldError>) {
         (false, "") => {}
         (false, _) => errors.push(FieldError::forbidden("metadata.namespace", "not allowed on this type")),
     }
-    labels_and_annotations(&object["metadata"], "metadata", errors);
-    owner_references(&object["metadata"], errors);
-    finalizers(&object["metadata"], errors);
 }
 
 /// Labels and annotations of an object or a template.

@@ -76,7 +76,7 @@ pub fn update(kind: &Kind, new: &Value, old: &Value) -> Vec<FieldError> {
 /// The API's own rules without the refusals of this version.
 pub fn rules(kind: &Kind, new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     let mut errors = vec![];
-    metadata::create(kind, new, &mut errors);
+    metadata::create(kind, new, old, &mut errors);
     if let Some(old) = old {
         metadata::update(kind, new, old, &mut errors);
     }
@@ -133,7 +133,7 @@ pub fn rules(kind: &Kind, new: &Value, old: Option<&Value>) -> Vec<FieldError> {
 /// Rules of a write to `/status`.
 pub fn status_update(kind: &Kind, new: &Value, old: &Value) -> Vec<FieldError> {
     let mut errors = Vec::from_iter(excess(kind, new, Some(old)));
-    metadata::create(kind, new, &mut errors);
+    metadata::create(kind, new, Some(old), &mut errors);
     metadata::update(kind, new, old, &mut errors);
     match kind.kind {
         "Job" => job_status::update(new, old, &mut errors),
@@ -153,7 +153,7 @@ pub fn status_update(kind: &Kind, new: &Value, old: &Value) -> Vec<FieldError> {
 /// Rules of a write to `/finalize` of a Namespace.
 pub fn finalize_update(kind: &Kind, new: &Value, old: &Value) -> Vec<FieldError> {
     let mut errors = Vec::from_iter(excess(kind, new, Some(old)));
-    metadata::create(kind, new, &mut errors);
+    metadata::create(kind, new, Some(old), &mut errors);
     metadata::update(kind, new, old, &mut errors);
     for (at, name) in new["spec"]["finalizers"].as_array().into_iter().flatten().enumerate() {
         errors.extend(metadata::finalizer_name(name.as_str().unwrap_or_default(), &format!("spec.finalizers[{at}]")));
@@ -179,7 +179,7 @@ pub fn ephemeral_update(kind: &Kind, new: &Value, old: &Value) -> Vec<FieldError
 /// Rules of a write to `/approval` of a CertificateSigningRequest.
 pub fn approval_update(kind: &Kind, new: &Value, old: &Value) -> Vec<FieldError> {
     let mut errors = Vec::from_iter(excess(kind, new, Some(old)));
-    metadata::create(kind, new, &mut errors);
+    metadata::create(kind, new, Some(old), &mut errors);
     metadata::update(kind, new, old, &mut errors);
     certificate_signing_request::approval_update(new, old, &mut errors);
     unique(errors)
