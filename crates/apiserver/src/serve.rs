@@ -124,6 +124,9 @@ async fn connection(
             return;
         }
     };
+    // Nothing answers the last message of the handshake, so the kernel would acknowledge it 40 ms later. Clients that hold a small packet
+    // back until then, as kube-rs does, would send their first request as late.
+    let _ = socket2::SockRef::from(stream.get_ref().0).set_tcp_quickack(true);
     let certificate = stream.get_ref().1.peer_certificates().and_then(|chain| chain.first());
     let caller = certificate
         .and_then(|certificate| authentication::from_certificate(certificate))
