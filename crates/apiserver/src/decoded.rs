@@ -15,7 +15,7 @@ use piecework_api::{events, kinds::Kind, meta, protobuf};
 use piecework_json::Value;
 use piecework_store::{Change, Entry, Revision};
 
-use crate::{aside, deletion, failure::Outcome, keys, state::State};
+use crate::{aside, deletion, failure::Outcome, keys, object_text, state::State};
 
 /// Most stored bytes whose decoded objects are kept; decoded they take several times as much. Room for the Pods of a large Job between
 /// two of their writes.
@@ -37,7 +37,7 @@ pub(crate) struct Decoded {
     pub(crate) object: Value,
     /// Of an object that was stored as it is: its bytes, and its revision.
     stored: Option<(Bytes, Revision)>,
-    /// Made when the first one needs it.
+    /// Of any other; made when the first one needs it.
     json: OnceLock<Bytes>,
     /// The line that watchers get, under the first event that this version was told as: mostly all are told the same.
     line: OnceLock<(&'static str, Bytes)>,
@@ -58,9 +58,9 @@ impl Decoded {
 
     /// With the end of the line.
     pub(crate) fn json(&self) -> Bytes {
-        let known = || self.stored.as_ref().and_then(|(value, revision)| keys::versioned(value, *revision));
-        let written = || keys::bytes(&keys::InOrder { object: &self.object, versioned: true }, b"\n").unwrap_or_default();
-        self.json.get_or_init(|| known().unwrap_or_else(written)).clone()
+        // To keep a copy of stored bytes would cost more than to make it again.
+        let known = self.stored.as_ref().and_then(|(value, revision)| keys::versioned(value, *revision));
+        known.unwrap_or_else(|| self.json.get_or_init(|| object_text::line(&self.object)).clone())
     }
 
     /// `{"type":…,"object":…}` and the end of the line.
@@ -70,8 +70,7 @@ impl Decoded {
     }
 
     fn written_line(&self, event: &str) -> Bytes {
-        let object = self.json();
-        [b"{\"type\":\"", event.as_bytes(), b"\",\"object\":", object.trim_ascii_end(), b"}\n"].concat().into()
+        object_text::event(event, &self.json()).into()
     }
 
     /// In its envelope; every stored kind has a message.

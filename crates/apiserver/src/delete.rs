@@ -125,7 +125,7 @@ pub(crate) async fn remove(
         let op = if removed {
             Op::Delete { key: key.as_str().into(), expect }
         } else {
-            Op::Put { key: key.as_str().into(), expect, value: keys::encode(&after)? }
+            Op::Put { key: key.as_str().into(), expect, value: keys::encode(&after) }
         };
         let change = quota::Change { kind, namespace, asked: name, old: Some(&after).filter(|_| removed), new: None };
         let charge = quota::charge(state, change).await?;

@@ -154,7 +154,7 @@ impl Eviction<'_> {
 fn put(kind: &Kind, namespace: &str, seen: &Value, wanted: &Value) -> Outcome<Op> {
     let version = meta::resource_version(seen).parse().map_err(|_| Status::internal("a stored object without a version"))?;
     let key = keys::object(kind, Some(namespace), meta::name(seen));
-    Ok(Op::Put { key: key.as_str().into(), expect: Expect::Revision(version), value: keys::encode(wanted)? })
+    Ok(Op::Put { key: key.as_str().into(), expect: Expect::Revision(version), value: keys::encode(wanted) })
 }
 
 fn selects(budget: &Value, pod: &Value) -> bool {

@@ -3,17 +3,11 @@
 //! In: a store entry, and its object where a selector had to see that. Out: the object, or its JSON. Never: decodes what can be sent as it
 //! is stored; sends as it is stored what was there before this server began, and may lack defaults that this version has.
 
-use piecework_api::{kinds::Kind, status::Status};
+use piecework_api::kinds::Kind;
 use piecework_json::Value;
 use piecework_store::Entry;
 
-use crate::{
-    decoded::CHECKED_REVISIONS,
-    failure::Outcome,
-    keys::{self, InOrder},
-    list_options::ListOptions,
-    state::State,
-};
+use crate::{decoded::CHECKED_REVISIONS, failure::Outcome, keys, list_options::ListOptions, object_text, state::State};
 
 pub(crate) struct Found<'a> {
     state: &'a State,
@@ -61,7 +55,6 @@ impl<'a> Found<'a> {
             );
             return Ok(());
         }
-        let written = serde_json::to_writer(out, &InOrder { object: &self.object()?, versioned: true });
-        written.map_err(|error| Status::internal(error.to_string()).into())
+        self.object().map(|object| object_text::write(out, &object))
     }
 }

@@ -3,15 +3,12 @@
 //! In: kinds, names, objects, store entries. Out: keys `/GROUP/PLURAL[/NAMESPACE]/NAME` and JSON bytes without resourceVersion, and back.
 //! Never: a resourceVersion inside a stored value: it is the entry's revision, spliced in on the way out.
 
-use std::cell::RefCell;
-
 use bytes::Bytes;
 use piecework_api::{defaults, events, kinds::Kind, managed_fields, status::Status};
 use piecework_json::{Map, Value};
 use piecework_store::{Entry, Revision};
-use serde::{Serialize, Serializer, ser::SerializeMap};
 
-use crate::failure::Outcome;
+use crate::{failure::Outcome, object_text::unversioned};
 
 /// The prefix of all keys of a kind, in one namespace or in all. Ends with a slash.
 pub(crate) fn collection(kind: &Kind, namespace: Option<&str>) -> String {
@@ -33,13 +30,8 @@ pub(crate) fn name(key: &str) -> &str {
 }
 
 /// The bytes to store.
-pub(crate) fn encode(object: &Value) -> Outcome<Bytes> {
-    let encoded = if events::is_events(object) {
-        bytes(&InOrder { object: &events::to_core(object.clone()), versioned: false }, b"")
-    } else {
-        bytes(&InOrder { object, versioned: false }, b"")
-    };
-    encoded.map_err(|error| Status::internal(error.to_string()).into())
+pub(crate) fn encode(object: &Value) -> Bytes {
+    if events::is_events(object) { unversioned(&events::to_core(object.clone())) } else { unversioned(object) }
 }
 
 /// Most stored bytes of an object that a request makes or lets grow. More than a body: defaults and owners come on top.
@@ -47,7 +39,7 @@ pub const MAX_OBJECT_BYTES: usize = 8 << 20;
 
 /// [`encode`] for what a client has asked for. `before`: the bytes that it has now.
 pub(crate) fn encode_within_limit(object: &Value, before: usize) -> Outcome<Bytes> {
-    let bytes = encode(object)?;
+    let bytes = encode(object);
     if bytes.len() > MAX_OBJECT_BYTES.max(before) { Err(Status::too_large(MAX_OBJECT_BYTES).into()) } else { Ok(bytes) }
 }
 
@@ -70,7 +62,7 @@ fn around_version(stored: &[u8]) -> Option<(&[u8], &[u8])> {
     const METADATA: &[u8] = b"\"metadata\":{";
     // Only `kind` and `apiVersion` come before it, which hold no quotes.
     let head = stored.get(..HEAD_BYTES.min(stored.len()))?;
-    let at = memchr::memmem::find(head, METADATA)? + METADATA.len();
+    let at = head.windows(METADATA.len()).position(|window| window == METADATA)? + METADATA.len();
     let (before, after) = stored.split_at(at);
     (before.starts_with(b"{\"kind\":") && after.starts_with(b"\"")).then_some((before, after))
 }
@@ -78,67 +70,12 @@ fn around_version(stored: &[u8]) -> Option<(&[u8], &[u8])> {
 /// Room for the longest `kind` and `apiVersion` that are served.
 const HEAD_BYTES: usize = 256;
 
-/// Bytes that are kept for long and in numbers: a vector that grew while it was written would keep up to twice the room.
-pub(crate) fn bytes(value: &impl Serialize, end: &[u8]) -> serde_json::Result<Bytes> {
-    thread_local! {
-        static WRITTEN: RefCell<Vec<u8>> = const { RefCell::new(Vec::new()) };
-    }
-    WRITTEN.with_borrow_mut(|written| {
-        written.clear();
-        let outcome = serde_json::to_writer(&mut *written, value).map(|()| [written, end].concat().into());
-        written.clear();
-        written.shrink_to(KEPT_SCRATCH_BYTES);
-        outcome
-    })
-}
-
-/// Room that each thread keeps for writing objects.
-const KEPT_SCRATCH_BYTES: usize = 64 << 10;
-
 /// Where an object carries what its entry says.
 const REVISION: [&str; 2] = ["metadata", "resourceVersion"];
 
-/// An object or a list as upstream writes it: what it is comes first. People read it so, and parsers that choose by the kind need not go
-/// back.
-pub(crate) struct InOrder<'a> {
-    pub(crate) object: &'a Value,
-    /// Whether its resourceVersion is written too.
-    pub(crate) versioned: bool,
-}
-
-impl Serialize for InOrder<'_> {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        const FIRST: [&str; 3] = ["kind", "apiVersion", "metadata"];
-        let Some(fields) = self.object.as_object() else { return self.object.serialize(serializer) };
-        let mut map = serializer.serialize_map(Some(fields.len()))?;
-        for name in FIRST {
-            match fields.get(name) {
-                Some(Value::Object(metadata)) if name == "metadata" && !self.versioned => {
-                    map.serialize_entry(name, &Unversioned(metadata))?
-                }
-                Some(value) => map.serialize_entry(name, value)?,
-                None => {}
-            }
-        }
-        for (name, value) in fields.iter().filter(|(name, _)| !FIRST.contains(&name.as_str())) {
-            map.serialize_entry(name, value)?;
-        }
-        map.end()
-    }
-}
-
-/// Metadata without the resourceVersion: written without a copy.
-struct Unversioned<'a>(&'a Map);
-
-impl Serialize for Unversioned<'_> {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.collect_map(self.0.iter().filter(|(name, _)| *name != REVISION[1]))
-    }
-}
-
 /// The object of an entry, defaulted, with its resourceVersion.
 pub(crate) fn decode(kind: &Kind, entry: &Entry) -> Outcome<Value> {
-    let mut object: Value = serde_json::from_slice(&entry.value)
+    let mut object = piecework_json::from_slice(&entry.value)
         .map_err(|error| Status::internal(format!("stored object {} does not parse: {error}", entry.key)))?;
     if kind.group == events::GROUP {
         object = events::to_events(object);
@@ -190,7 +127,7 @@ mod tests {
         assert_eq!(object(pods, Some("n"), "p"), "/core/pods/n/p");
         assert_eq!(collection(pods, None), "/core/pods/");
         assert_eq!(object(nodes, None, "x"), "/core/nodes/x");
-        let bytes = encode(&json!({"metadata": {"name": "p", "resourceVersion": "5"}})).unwrap();
+        let bytes = encode(&json!({"metadata": {"name": "p", "resourceVersion": "5"}}));
         assert_eq!(&bytes[..], br#"{"metadata":{"name":"p"}}"#);
         assert!(same(&json!({"metadata": {"resourceVersion": "1"}}), &json!({"metadata": {}})));
         assert!(!same(&json!({"metadata": {"name": "a"}}), &json!({"metadata": {}})));
@@ -202,7 +139,7 @@ mod tests {
     #[test]
     fn stored_bytes_get_their_version() {
         let object = json!({"data": {"\"metadata\":{": "x"}, "kind": "ConfigMap", "apiVersion": "v1", "metadata": {"name": "a", "resourceVersion": "3"}});
-        let stored = encode(&object).unwrap();
+        let stored = encode(&object);
         assert!(stored.starts_with(br#"{"kind":"ConfigMap","apiVersion":"v1","metadata":{"name":"a"}"#));
         assert_eq!(serde_json::from_slice::<Value>(&versioned(&stored, 3).unwrap()).unwrap(), object);
         for other in [r#"{"apiVersion":"v1","kind":"ConfigMap","metadata":{"name":"a"}}"#, r#"{"kind":"Pod","metadata":{}}"#, "{}", ""] {

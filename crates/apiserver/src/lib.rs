@@ -51,6 +51,7 @@ mod metrics;
 mod namespaces;
 mod negotiation;
 mod node_agents;
+mod object_text;
 mod openapi;
 mod options;
 mod patch;

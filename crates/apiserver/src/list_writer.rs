@@ -14,9 +14,9 @@ use crate::{
     chunks::{ChunkWriter, Chunks},
     failure::{Failure, Outcome},
     found::Found,
-    keys::InOrder,
     list::Listed,
     negotiation::{self, Encoding, PROTOBUF, Representation, Shape},
+    object_text,
     render::{self, Include},
     respond,
     state::Exchange,
@@ -79,7 +79,7 @@ impl ListWriter {
             let head = protobuf::list_head(&head, items.bytes()).ok_or_else(no_message)?;
             return Ok(respond::with_body(StatusCode::OK, PROTOBUF, Body::new(items.after(head.into()))));
         }
-        let mut head = serde_json::to_vec(&InOrder { object: &head, versioned: true }).map_err(unwritable)?;
+        let mut head = object_text::line(&head).trim_ascii_end().to_vec();
         // Its closing brace comes after the items.
         head.pop();
         head.extend_from_slice(format!(",\"{field}\":[").as_bytes());

@@ -125,8 +125,16 @@ fn clause(text: &str) -> Option<Clause<'_>> {
     Some(Clause { quality: (quality.clamp(0.0, 1.0) * 1000.0) as u32, ..clause })
 }
 
+/// Whether objects are wanted as they are and in JSON, in the usual words.
+fn is_plain(headers: &HeaderMap) -> bool {
+    headers.get_all(ACCEPT).iter().all(|value| value == "application/json")
+}
+
 /// Chooses the representation of an object answer.
 pub(crate) fn representation(headers: &HeaderMap, shape: Shape) -> Outcome<Representation> {
+    if is_plain(headers) {
+        return Ok(Representation::Object);
+    }
     for clause in clauses(headers) {
         match clause.encoding() {
             None => continue,
@@ -160,6 +168,9 @@ pub(crate) fn encoding(headers: &HeaderMap, answer: &Value) -> Encoding {
 
 /// The same for an answer of that kind.
 pub(crate) fn encoding_of(headers: &HeaderMap, kind: &str) -> Encoding {
+    if is_plain(headers) {
+        return Encoding::Json;
+    }
     let transformed = ["Table", "PartialObjectMetadata", "PartialObjectMetadataList"].contains(&kind);
     let speaks_of_it = |clause: &Clause| match clause.parameter("as") {
         None => !transformed,

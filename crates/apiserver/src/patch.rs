@@ -56,13 +56,14 @@ pub(crate) async fn patch(exchange: &Exchange, path: &ResourcePath, name: &str, 
     let Some(patch_type) = patch_type(&media_type) else {
         return apply(exchange, &write, &options, representation, &bytes).await;
     };
-    let (value, duplicates) = decode::parse_json(&bytes)?;
+    let (mut value, duplicates) = decode::parse_json(&bytes)?;
+    if patch_type == PatchType::StrategicMerge {
+        decode::whole_numbers(&mut value);
+    }
     let (object, warnings) = update::write(&exchange.state, &write, Some(&options.manager(&exchange.headers)), |old| {
         let (named, rest) = split(old, patch_type, &value);
-        let mut patched = patch::apply(kind.definition, named, patch_type, value.clone()).map_err(Failure::from)?;
-        if patch_type == PatchType::StrategicMerge {
-            decode::whole_numbers(&mut patched);
-        }
+        let patched = patch::apply(kind.definition, named, patch_type, value.clone()).map_err(Failure::from)?;
+
         let mut decoded =
             decode::object(kind, patched, duplicates.clone(), options.validation).map_err(|status| misfit(kind, &value, status))?;
         join(old, &mut decoded.object, rest);
@@ -95,7 +96,7 @@ fn split<'a>(old: &'a Value, patch_type: PatchType, patch: &Value) -> (Value, Ve
 /// Adds the fields that stay as they are.
 fn join(old: &Value, patched: &mut Value, rest: Vec<&str>) {
     let Some(fields) = patched.as_object_mut() else { return };
-    fields.extend(rest.into_iter().map(|name| (name.to_owned(), old[name].clone())));
+    fields.extend(rest.into_iter().map(|name| (name, old[name].clone())));
 }
 
 /// Server-side apply: creates what does not exist.

@@ -15,8 +15,8 @@ use serde::Serialize;
 use crate::{
     decoded::Decoded,
     failure::Failure,
-    keys,
     negotiation::{self, Encoding, PROTOBUF, YAML},
+    object_text,
 };
 
 /// Most `Warning` headers of one response; the rest is dropped (clients bound the size of headers).
@@ -83,7 +83,7 @@ fn encoded(code: StatusCode, value: &Value, headers: &HeaderMap) -> Response<Bod
         Encoding::Json => None,
     };
     other.map_or_else(
-        || json(code, &keys::InOrder { object: value, versioned: true }),
+        || with_type(code, "application/json", object_text::line(value)),
         |(content_type, bytes)| with_type(code, content_type, bytes.into()),
     )
 }

@@ -14,9 +14,9 @@ use crate::{
     decoded::Decoded,
     failure::{Failure, Outcome},
     found::Found,
-    keys,
     list_options::ListOptions,
     negotiation::{Encoding, Representation},
+    object_text,
     render::{self, Include},
     state::State,
 };
@@ -149,13 +149,11 @@ impl EventWriter {
             // Tables are never written so, and all else that is sent has a message.
             return protobuf::watch_event(event, &protobuf::encode(object).unwrap_or_default());
         }
-        // As `Decoded::line`.
-        let object = serde_json::to_string(&keys::InOrder { object, versioned: true }).unwrap_or_default();
-        format!("{{\"type\":\"{event}\",\"object\":{object}}}\n").into_bytes()
+        object_text::event(event, &object_text::line(object))
     }
 }
 
-/// As `Decoded::line`.
+/// As `object_text::event`.
 fn write_line(event: &str, found: Found<'_>, out: &mut Vec<u8>) -> Outcome<()> {
     [r#"{"type":""#, event, r#"","object":"#].iter().for_each(|part| out.extend_from_slice(part.as_bytes()));
     found.write_json(out)?;

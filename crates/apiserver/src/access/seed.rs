@@ -70,7 +70,7 @@ fn missing(state: &Arc<State>, mut wanted: Value, known: &BTreeMap<String, (Revi
     let key = keys::object(kind, namespace.as_deref(), meta::name(&wanted));
     let Some((revision, found)) = known.get(&key) else {
         create::complete(state, kind, namespace.as_deref(), &mut wanted)?;
-        return Ok(Some(Op::Put { key: key.into(), expect: Expect::Absent, value: keys::encode(&wanted)? }));
+        return Ok(Some(Op::Put { key: key.into(), expect: Expect::Absent, value: keys::encode(&wanted) }));
     };
     if found["metadata"]["annotations"][defaults::AUTO_UPDATE] != "true" {
         return Ok(None);
@@ -89,7 +89,7 @@ fn missing(state: &Arc<State>, mut wanted: Value, known: &BTreeMap<String, (Revi
     if repaired == *found {
         return Ok(None);
     }
-    Ok(Some(Op::Put { key: key.into(), expect: Expect::Revision(*revision), value: keys::encode(&repaired)? }))
+    Ok(Some(Op::Put { key: key.into(), expect: Expect::Revision(*revision), value: keys::encode(&repaired) }))
 }
 
 #[cfg(test)]

@@ -65,7 +65,7 @@ async fn labels(review: &Review<'_>, namespace: &Value) -> Outcome<Vec<String>> 
 /// write of a Job's status is nobody's who could heed a warning.
 fn template<'v>(review: &Review<'_>, object: &'v Value) -> Option<(&'v Value, bool)> {
     match review.kind.kind {
-        "Pod" if review.old.is_none_or(|old| images(old) != images(object)) => Some((object, true)),
+        "Pod" if review.old.is_none_or(|old| old["spec"] != object["spec"] && images(old) != images(object)) => Some((object, true)),
         "Job" if review.old.is_none_or(|old| old["status"] == object["status"]) => Some((&object["spec"]["template"], false)),
         "CronJob" if review.old.is_none_or(|old| old["status"] == object["status"]) => {
             Some((&object["spec"]["jobTemplate"]["spec"]["template"], false))

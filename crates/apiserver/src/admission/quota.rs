@@ -71,7 +71,7 @@ pub(crate) async fn charge<'s>(state: &'s State, change: Change<'_>) -> Outcome<
             quota["status"] = quota::status(&quota, &count(state, &quota, namespace).await?);
         }
         if let Some(used) = quota::charge(&quota, change.kind, change.old, change.new).map_err(refused)? {
-            charged.push(write(&quota, Expect::Revision(revision), &used)?);
+            charged.push(write(&quota, Expect::Revision(revision), &used));
         }
     }
     Ok(turn.charge(charged).await)
@@ -81,7 +81,7 @@ pub(crate) async fn charge<'s>(state: &'s State, change: Change<'_>) -> Outcome<
 fn on_top(turn: &Turn<'_>, quota: &Value, change: Change<'_>) -> Option<Charged> {
     let last = turn.under_way(&key(quota))?;
     let used = quota::charge(&last.quota, change.kind, change.old, change.new).ok()??;
-    write(&last.quota, Expect::Value(last.value.clone()), &used).ok()
+    Some(write(&last.quota, Expect::Value(last.value.clone()), &used))
 }
 
 async fn quotas(state: &State, namespace: &str) -> Outcome<Vec<Arc<Decoded>>> {
@@ -98,10 +98,10 @@ fn key(quota: &Value) -> String {
     keys::object(kind, Some(meta::namespace(quota)), meta::name(quota))
 }
 
-fn write(quota: &Value, expect: Expect, used: &Amounts) -> Outcome<Charged> {
+fn write(quota: &Value, expect: Expect, used: &Amounts) -> Charged {
     let mut next = quota.clone();
     next["status"] = quota::status(quota, used);
-    Ok(Charged { key: key(quota).into(), expect, value: keys::encode(&next)?, quota: next })
+    Charged { key: key(quota).into(), expect, value: keys::encode(&next), quota: next }
 }
 
 /// What a quota that nobody has counted yet would show.
