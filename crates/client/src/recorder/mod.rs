@@ -31,6 +31,12 @@ use writer::Writer;
 
 /// Notes that wait to be written; further ones are dropped.
 pub const QUEUED_EVENTS: usize = 1024;
+/// While so many wait, only Warnings are taken: a busy server writes Events more slowly than their pace allows.
+pub const QUEUED_NORMAL_EVENTS: usize = 512;
+/// After so long without a note a recorder is at rest. Longer than the five minutes after which Pods that wait are told so again.
+pub const RECORDER_REST: Duration = Duration::from_secs(360);
+/// Events, kinds of them and objects that it then still remembers.
+pub const REMEMBERED_AT_REST: usize = 128;
 /// Longer messages are cut, in bytes: the API refuses them.
 pub const MESSAGE_LIMIT: usize = 1024;
 /// How long whoever ends waits for its last Events. One that cannot be written takes seconds, and there may be a full queue of them.
@@ -104,14 +110,16 @@ impl Recorder {
         let dropped = Arc::new(AtomicU64::new(0));
         let component = source.component.as_deref().unwrap_or_default().into();
         let writer = Writer::new(client, source, Arc::clone(&dropped));
-        tokio::spawn(run(inbox, writer));
-        Recorder { items, clock, pace: Arc::default(), dropped, component }
+        let pace = Arc::default();
+        tokio::spawn(run(inbox, writer, Arc::clone(&pace)));
+        Recorder { items, clock, pace, dropped, component }
     }
 
     /// Hands the note over. Never waits; when there were too many, or the queue is full, the note is dropped and counted.
     pub fn publish(&self, note: EventNote) {
         let now = self.clock.now();
-        if !self.pace.lock().unwrap_or_else(PoisonError::into_inner).allows(&note, now) {
+        let is_crowded = note.event_type == EventType::Normal && self.items.capacity() <= QUEUED_EVENTS - QUEUED_NORMAL_EVENTS;
+        if is_crowded || !self.pace.lock().unwrap_or_else(PoisonError::into_inner).allows(&note, now) {
             self.dropped.fetch_add(1, Ordering::Relaxed);
             tracing::debug!(component = %self.component, reason = note.reason, message = note.message, "an Event is not written: too many");
             return;
@@ -147,12 +155,21 @@ impl Recorder {
     }
 }
 
-async fn run(mut inbox: mpsc::Receiver<Item>, mut writer: Writer) {
-    while let Some(item) = inbox.recv().await {
+async fn run(mut inbox: mpsc::Receiver<Item>, mut writer: Writer, pace: Arc<Mutex<Pace>>) {
+    loop {
+        let item = match timeout(RECORDER_REST, inbox.recv()).await {
+            Ok(item) => item,
+            Err(_) => {
+                writer.rest();
+                pace.lock().unwrap_or_else(PoisonError::into_inner).rest();
+                inbox.recv().await
+            }
+        };
         match item {
-            Item::Note(note, at) => writer.write(*note, at).await,
+            Some(Item::Note(note, at)) => writer.write(*note, at).await,
             // Whoever asked may have gone.
-            Item::Flush(done) => drop(done.send(())),
+            Some(Item::Flush(done)) => drop(done.send(())),
+            None => return,
         }
     }
 }

@@ -44,6 +44,11 @@ pub(super) struct Pace {
 }
 
 impl Pace {
+    /// Those stay that have said most.
+    pub(super) fn rest(&mut self) {
+        self.full_at.keep_latest(super::REMEMBERED_AT_REST);
+    }
+
     /// Whether this note is written; it counts then.
     pub(super) fn allows(&mut self, note: &EventNote, now: Timestamp) -> bool {
         let object = Identity::of_object(note);

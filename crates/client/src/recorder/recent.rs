@@ -39,6 +39,15 @@ impl<V: Copy, const LIMIT: usize> Recent<V, LIMIT> {
         }
     }
 
+    /// Forgets all but the latest, and gives their room back.
+    pub(super) fn keep_latest(&mut self, count: usize) {
+        if self.0.len() > count {
+            self.0.sort_by_key(|(_, (time, _))| *time);
+            self.0 = self.0.split_off(self.0.len() - count);
+            self.0.sort_by_key(|(identity, _)| *identity);
+        }
+    }
+
     pub(super) fn remove(&mut self, identity: Identity) {
         if let Ok(at) = self.place(identity) {
             self.0.remove(at);
@@ -63,7 +72,9 @@ mod tests {
             recent.insert(identity, Timestamp::from_second(second).unwrap(), second);
         }
         assert_eq!(values(&recent), [Some(3), None, Some(5)]);
-        recent.remove(a);
+        recent.keep_latest(1);
         assert_eq!(values(&recent), [None, None, Some(5)]);
+        recent.remove(c);
+        assert_eq!(values(&recent), [None; 3]);
     }
 }

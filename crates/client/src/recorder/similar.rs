@@ -42,6 +42,10 @@ impl Messages {
 }
 
 impl Similar {
+    pub(super) fn rest(&mut self) {
+        self.kinds.keep_latest(super::REMEMBERED_AT_REST);
+    }
+
     /// The Event that tells this note, whose message changes if that is one of many.
     pub(super) fn combine(&mut self, note: &mut EventNote, now: Timestamp) -> Identity {
         let (own, kind) = (Identity::of(note), Identity::of_kind(note));

@@ -163,17 +163,20 @@ async fn a_full_queue_drops_and_counts() {
     assert_eq!(server.objects("events").len(), QUEUED_EVENTS);
 }
 
-/// Normal Events have a pace: those beyond it must not keep a Warning out.
+/// Normal Events must not keep a Warning out: neither those beyond their pace, nor those within it that the server is too busy for.
 #[tokio::test(start_paused = true)]
 async fn what_is_too_much_takes_no_place_in_the_queue() {
-    let server = FakeServer::default();
-    let recorder = Recorder::new(server.client(), "c", SetClock::new());
-    for number in 0..=QUEUED_EVENTS {
-        recorder.publish(EventNote { event_type: EventType::Normal, ..note(&number.to_string(), "m") });
+    for seconds_between in [0, 1] {
+        let (server, clock) = (FakeServer::default(), SetClock::new());
+        let recorder = Recorder::new(server.client(), "c", clock.clone());
+        for number in 0..=QUEUED_EVENTS {
+            clock.advance(seconds_between);
+            recorder.publish(EventNote { event_type: EventType::Normal, ..note(&number.to_string(), "m") });
+        }
+        recorder.publish(note("pi", "important"));
+        recorder.flush().await;
+        assert!(told(&server).iter().any(|(message, ..)| message == "important"), "{seconds_between}");
     }
-    recorder.publish(note("pi", "important"));
-    recorder.flush().await;
-    assert!(told(&server).iter().any(|(message, ..)| message == "important"));
 }
 
 #[tokio::test(start_paused = true)]

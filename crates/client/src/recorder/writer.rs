@@ -49,6 +49,11 @@ impl Writer {
         Writer { client, source, dropped, folds: Folds::default(), similar: Similar::default(), last_named: 0 }
     }
 
+    pub(super) fn rest(&mut self) {
+        self.folds.keep_latest(super::REMEMBERED_AT_REST);
+        self.similar.rest();
+    }
+
     fn component(&self) -> &str {
         self.source.component.as_deref().unwrap_or_default()
     }
