@@ -19,7 +19,7 @@ const DIRECTION: &[(&str, &[&str])] = &[
     ("scheduler", &["api"]),
     ("store", &["causes"]),
     ("apiserver", &["api", "causes", "fairness", "json", "private-file", "store", "streaming"]),
-    ("client", &["fairness"]),
+    ("client", &["fairness", "json"]),
     ("controllers", &["api", "client", "fairness", "json", "reconcile", "removal", "scheduler"]),
     ("images", &["causes", "removal"]),
     ("causes", &[]),

@@ -6,18 +6,19 @@
 
 use http::{HeaderValue, Method, Request, header};
 use kube::{Api, Error, Resource, api::DeleteParams};
+use piecework_json::fields_of;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use std::fmt::Debug;
 
-use crate::patch::{Patch, is_conflict, is_not_found, send};
+use crate::patch::{Patch, body, is_conflict, is_not_found, send};
 use crate::path::escape;
 
 /// What a server may answer with that has nothing more to say.
 const METADATA: &str = "application/json;as=PartialObjectMetadata;g=meta.k8s.io;v=v1,application/json";
 
 #[derive(Debug, Deserialize)]
-pub(crate) struct Stored {
-    pub(crate) metadata: Written,
+struct Stored {
+    metadata: Written,
 }
 
 /// Which version of which object a write has led to.
@@ -27,6 +28,17 @@ pub struct Written {
     pub name: Option<String>,
     pub namespace: Option<String>,
     pub resource_version: Option<String>,
+}
+
+impl Written {
+    /// From the text of an object, of which nothing is read that comes after its metadata.
+    pub(crate) fn of(object: &str) -> Result<Self, Error> {
+        match fields_of(object).find(|(name, _)| *name == "metadata") {
+            Some((_, metadata)) => serde_json::from_str(metadata),
+            None => serde_json::from_str(object).map(|stored: Stored| stored.metadata),
+        }
+        .map_err(Error::SerdeError)
+    }
 }
 
 /// Creates the object.
@@ -54,10 +66,9 @@ async fn whole<K: Resource + Serialize + Clone>(
         .uri(format!("{}{below}?fieldManager={}", api.resource_url(), escape(field_manager)))
         .header(header::ACCEPT, "application/json")
         .header(header::CONTENT_TYPE, "application/json")
-        .body(serde_json::to_vec(object).map_err(Error::SerdeError)?)
+        .body(body(object)?)
         .map_err(Error::HttpError)?;
-    let stored: Stored = api.clone().into_client().request(request).await?;
-    Ok(stored.metadata)
+    Written::of(&api.clone().into_client().request_text(request).await?)
 }
 
 /// Deletes the object `name`; what it was is not read.
@@ -88,15 +99,23 @@ where
 }
 
 /// Patches the object `name`.
-pub async fn patch<K: Resource + Clone>(api: &Api<K>, name: &str, field_manager: &str, patch: &Patch) -> Result<Written, Error> {
-    let stored: Stored = send(api, name, None, field_manager, patch).await?;
-    Ok(stored.metadata)
+pub async fn patch<K: Resource + Clone>(
+    api: &Api<K>,
+    name: &str,
+    field_manager: &str,
+    patch: &Patch<impl Serialize>,
+) -> Result<Written, Error> {
+    Written::of(&send(api, name, None, field_manager, patch).await?)
 }
 
 /// Patches the status subresource of the object `name`.
-pub async fn patch_status<K: Resource + Clone>(api: &Api<K>, name: &str, field_manager: &str, patch: &Patch) -> Result<Written, Error> {
-    let stored: Stored = send(api, name, Some("status"), field_manager, patch).await?;
-    Ok(stored.metadata)
+pub async fn patch_status<K: Resource + Clone>(
+    api: &Api<K>,
+    name: &str,
+    field_manager: &str,
+    patch: &Patch<impl Serialize>,
+) -> Result<Written, Error> {
+    Written::of(&send(api, name, Some("status"), field_manager, patch).await?)
 }
 
 #[cfg(test)]

@@ -7,24 +7,24 @@
 
 use http::{Method, Request, header};
 use kube::{Api, Error, Resource};
-use serde::de::DeserializeOwned;
+use serde::{Serialize, de::DeserializeOwned};
 use serde_json::Value;
 
 use crate::path::escape;
 
 /// What is sent as a PATCH.
 #[derive(Debug, Clone, PartialEq)]
-pub enum Patch {
+pub enum Patch<D = Value> {
     /// JSON merge patch, RFC 7396: null removes, lists are replaced.
-    Merge(Value),
+    Merge(D),
     /// JSON patch, RFC 6902: a list of operations; `test` makes it conditional.
-    Json(Value),
+    Json(D),
     /// Strategic merge patch: lists merge by their patch keys.
-    Strategic(Value),
+    Strategic(D),
 }
 
-impl Patch {
-    fn parts(&self) -> (&'static str, &Value) {
+impl<D> Patch<D> {
+    fn parts(&self) -> (&'static str, &D) {
         match self {
             Patch::Merge(document) => ("application/merge-patch+json", document),
             Patch::Json(document) => ("application/json-patch+json", document),
@@ -38,7 +38,7 @@ pub async fn patch<K>(api: &Api<K>, name: &str, field_manager: &str, patch: &Pat
 where
     K: Resource + DeserializeOwned + Clone,
 {
-    send(api, name, None, field_manager, patch).await
+    serde_json::from_str(&send(api, name, None, field_manager, patch).await?).map_err(Error::SerdeError)
 }
 
 /// Patches the status subresource of the object `name`.
@@ -46,25 +46,36 @@ pub async fn patch_status<K>(api: &Api<K>, name: &str, field_manager: &str, patc
 where
     K: Resource + DeserializeOwned + Clone,
 {
-    send(api, name, Some("status"), field_manager, patch).await
+    serde_json::from_str(&send(api, name, Some("status"), field_manager, patch).await?).map_err(Error::SerdeError)
 }
 
-/// `T`: as what the answer is read.
-pub(crate) async fn send<K, T>(api: &Api<K>, name: &str, subresource: Option<&str>, field_manager: &str, patch: &Patch) -> Result<T, Error>
+pub(crate) fn body(document: &impl Serialize) -> Result<Vec<u8>, Error> {
+    // Room for most.
+    let mut body = Vec::with_capacity(1024);
+    serde_json::to_writer(&mut body, document).map_err(Error::SerdeError)?;
+    Ok(body)
+}
+
+/// Out: the text of the answer.
+pub(crate) async fn send<K>(
+    api: &Api<K>,
+    name: &str,
+    subresource: Option<&str>,
+    field_manager: &str,
+    patch: &Patch<impl Serialize>,
+) -> Result<String, Error>
 where
     K: Resource + Clone,
-    T: DeserializeOwned,
 {
     let (content_type, document) = patch.parts();
-    let body = serde_json::to_vec(document).map_err(Error::SerdeError)?;
     let request = Request::builder()
         .method(Method::PATCH)
         .uri(target(api.resource_url(), name, subresource, field_manager))
         .header(header::ACCEPT, "application/json")
         .header(header::CONTENT_TYPE, content_type)
-        .body(body)
+        .body(body(document)?)
         .map_err(Error::HttpError)?;
-    api.clone().into_client().request(request).await
+    api.clone().into_client().request_text(request).await
 }
 
 fn target(collection: &str, name: &str, subresource: Option<&str>, field_manager: &str) -> String {

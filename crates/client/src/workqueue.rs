@@ -60,11 +60,13 @@ impl<K> Clone for Workqueue<K> {
 }
 
 impl<K: Ord + Clone> State<K> {
-    fn add(&mut self, key: K) {
-        if !self.dirty.insert(key.clone()) || self.processing.contains(&key) {
-            return;
+    /// Out: whether there is more to hand out now.
+    fn add(&mut self, key: K) -> bool {
+        let is_ready = self.dirty.insert(key.clone()) && !self.processing.contains(&key);
+        if is_ready {
+            self.line_up(key);
         }
-        self.line_up(key);
+        is_ready
     }
 
     fn line_up(&mut self, key: K) {
@@ -137,8 +139,9 @@ impl<K: Ord + Clone> Workqueue<K> {
 
     /// Adds the key to the end of its flow. A key that waits already stays where it is; one being worked on comes again after `done`.
     pub fn add(&self, key: K) {
-        self.state().add(key);
-        self.shared.changed.notify_one();
+        if self.state().add(key) {
+            self.shared.changed.notify_one();
+        }
     }
 
     /// Adds the key after `delay`. Of several pending times for one key the earliest wins; a key that waits already is not held back.

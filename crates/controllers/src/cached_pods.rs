@@ -5,10 +5,34 @@
 //! depends on.
 
 use k8s_openapi::api::core::v1::{Pod, PodSpec, PodStatus, Volume};
+use piecework_client::informer::decoding::{self, METADATA};
+use piecework_json::Excerpt::{self, All, AllBut, Nothing, Only};
 use piecework_reconcile::{
     job::pods::settled,
     ownership::{self, TRACKING_FINALIZER},
 };
+
+const CONTAINERS: Excerpt =
+    AllBut(&[("args", Nothing), ("command", Nothing), ("env", Nothing), ("envFrom", Nothing), ("volumeMounts", Nothing)]);
+const VOLUMES: (&str, Excerpt) = ("volumes", Only(&[("name", All), ("ephemeral", All), ("persistentVolumeClaim", All)]));
+const OF_ANY: Excerpt = AllBut(&[METADATA, ("spec", AllBut(&[("containers", CONTAINERS), ("initContainers", CONTAINERS), VOLUMES]))]);
+const OF_SETTLED: Excerpt = Only(&[
+    ("metadata", AllBut(&[("annotations", Nothing), ("managedFields", Nothing)])),
+    ("spec", Only(&[("nodeName", All), VOLUMES])),
+    ("status", Only(&[("conditions", All), ("phase", All), ("podIP", All), ("reason", All)])),
+]);
+
+/// Passes over most of what `reduce` would drop.
+pub fn decode(text: &str) -> serde_json::Result<Pod> {
+    // A guess: a label may look the same.
+    if !text.contains(r#""finalizers":"#) && text.contains(r#""phase":"Succeeded""#) {
+        let pod = decoding::decode(text, OF_SETTLED)?;
+        if settled(&pod) {
+            return Ok(pod);
+        }
+    }
+    decoding::decode(text, OF_ANY)
+}
 
 pub fn reduce(pod: &mut Pod) {
     if let Some(spec) = &mut pod.spec {
@@ -103,5 +127,23 @@ mod tests {
             "status": {"phase": "Succeeded", "podIP": "10.0.0.1", "conditions": [{"type": "Ready", "status": "False"}]}
         });
         assert_eq!(rest, expected);
+    }
+
+    #[test]
+    fn what_is_passed_over_would_not_have_been_kept() {
+        let changes: [fn(&mut Pod); 4] = [
+            |_| {},
+            |pod| pod.metadata.finalizers = Some(vec![TRACKING_FINALIZER.into()]),
+            |pod| pod.metadata.owner_references = None,
+            |pod| (pod.status, pod.metadata.annotations) = (None, Some([("phase".into(), "Succeeded".into())].into())),
+        ];
+        for change in changes {
+            let mut whole = pod(Value::Null);
+            change(&mut whole);
+            let mut decoded = decode(&json!(whole).to_string()).unwrap();
+            assert_ne!(decoded, whole);
+            [&mut decoded, &mut whole].into_iter().for_each(reduce);
+            assert_eq!(decoded, whole);
+        }
     }
 }

@@ -155,6 +155,7 @@ impl Informers {
         informers.jobs.informer.set_transform(finished_jobs::reduce);
         informers.jobs.informer.add_index(BY_NAMESPACE, |job: &Job| job.metadata.namespace.iter().cloned().collect());
         let pods = &mut informers.pods.informer;
+        pods.set_decoder(cached_pods::decode);
         pods.set_transform(cached_pods::reduce);
         pods.add_index(BY_JOB, |pod: &Pod| {
             let owner = ownership::controller(&pod.metadata).filter(|owner| owner.kind == "Job" && !settled(pod));

@@ -293,9 +293,19 @@ fn braced(labels: &str) -> String {
 fn rendered(labels: &[(&str, &str)]) -> String {
     let mut labels = labels.to_vec();
     labels.sort_unstable();
-    let one =
-        |(name, value): &(&str, &str)| format!("{name}=\"{}\"", value.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n"));
-    labels.iter().map(one).collect::<Vec<_>>().join(",")
+    let mut text = String::with_capacity(64);
+    for (name, value) in labels {
+        text.extend([if text.is_empty() { "" } else { "," }, name, "=\""]);
+        for character in value.chars() {
+            match character {
+                '\\' | '"' => text.extend(['\\', character]),
+                '\n' => text.push_str("\\n"),
+                _ => text.push(character),
+            }
+        }
+        text.push('"');
+    }
+    text
 }
 
 #[cfg(test)]

@@ -36,6 +36,7 @@ use piecework_scheduler::{
     pods::{Placed, Pods},
     preemption, schedule,
 };
+use serde::de::IgnoredAny;
 use serde_json::{Value, json};
 use std::{
     collections::BTreeMap,
@@ -255,7 +256,7 @@ impl Shell {
         binding.metadata.name = Some(name.clone());
         binding.metadata.namespace = Some(namespace.clone());
         binding.metadata.uid = pod.metadata.uid.clone();
-        let _: Value = api.create_subresource("binding", &name, &writes::parameters(), &binding).await?;
+        let IgnoredAny = api.create_subresource("binding", &name, &writes::parameters(), &binding).await?;
         self.note(&pod, EventType::Normal, "Scheduled", format!("Successfully assigned {namespace}/{name} to {node}"));
         Ok(Outcome::Bound(Arc::new(Placed::on(node, pod))))
     }

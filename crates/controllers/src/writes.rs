@@ -42,11 +42,11 @@ pub async fn remove_finalizer<K>(api: &Api<K>, object: &ObjectRef, finalizer: &s
 where
     K: Resource + DeserializeOwned + Clone + Debug,
 {
-    let mut metadata = json!({"uid": object.uid, "$deleteFromPrimitiveList/finalizers": [finalizer]});
+    let mut metadata = piecework_json::json!({"uid": object.uid, "$deleteFromPrimitiveList/finalizers": [finalizer]});
     if unchanged {
-        metadata["resourceVersion"] = Value::from(object.resource_version.clone());
+        metadata["resourceVersion"] = object.resource_version.clone().into();
     }
-    match metadata_only::patch(api, &object.name, FIELD_MANAGER, &Patch::Strategic(json!({"metadata": metadata}))).await {
+    match metadata_only::patch(api, &object.name, FIELD_MANAGER, &Patch::Strategic(piecework_json::json!({"metadata": metadata}))).await {
         Ok(stored) => Ok(Some(stored)),
         Err(error) => finish(api, object, error, unchanged).await.map(|_| None),
     }

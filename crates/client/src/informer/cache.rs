@@ -3,7 +3,7 @@
 //! In: lists and watch events, from the informer alone. Out: shared objects in key order, and the deltas each input made.
 //! Never: a half-applied list; readers see it whole.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, btree_map::Entry};
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
@@ -55,7 +55,7 @@ impl<K> Delta<K> {
 pub fn object_key(metadata: &ObjectMeta) -> String {
     let name = metadata.name.as_deref().unwrap_or_default();
     match metadata.namespace.as_deref() {
-        Some(namespace) if !namespace.is_empty() => format!("{namespace}/{name}"),
+        Some(namespace) if !namespace.is_empty() => [namespace, "/", name].concat(),
         _ => name.to_owned(),
     }
 }
@@ -65,17 +65,17 @@ type IndexFunction<K> = Box<dyn Fn(&K) -> Vec<String> + Send + Sync>;
 struct Index<K> {
     function: IndexFunction<K>,
     /// Keys by index value.
-    keys: BTreeMap<String, BTreeSet<String>>,
+    keys: BTreeMap<String, BTreeSet<Arc<str>>>,
 }
 
 impl<K> Index<K> {
-    fn insert(&mut self, key: &str, object: &K) {
+    fn insert(&mut self, key: &Arc<str>, object: &K) {
         for value in (self.function)(object) {
-            self.keys.entry(value).or_default().insert(key.to_owned());
+            self.keys.entry(value).or_default().insert(Arc::clone(key));
         }
     }
 
-    fn replace(&mut self, key: &str, old: &K, new: &K) {
+    fn replace(&mut self, key: &Arc<str>, old: &K, new: &K) {
         // Most changes move nothing.
         if (self.function)(old) != (self.function)(new) {
             self.remove(key, old);
@@ -96,7 +96,7 @@ impl<K> Index<K> {
 }
 
 struct Contents<K> {
-    objects: BTreeMap<String, Arc<K>>,
+    objects: BTreeMap<Arc<str>, Arc<K>>,
     indexes: BTreeMap<String, Index<K>>,
 }
 
@@ -205,17 +205,21 @@ fn same_version(one: &ObjectMeta, other: &ObjectMeta) -> bool {
 
 impl<K: Resource> Contents<K> {
     fn put(&mut self, key: String, new: Arc<K>) -> Vec<Delta<K>> {
-        let old = self.objects.get(&key).map(Arc::clone);
-        if old.as_ref().is_some_and(|old| same_version(old.meta(), new.meta())) {
-            return Vec::new();
-        }
+        let (key, old) = match self.objects.entry(key.into()) {
+            Entry::Occupied(known) if same_version(known.get().meta(), new.meta()) => return Vec::new(),
+            Entry::Occupied(mut known) => (Arc::clone(known.key()), Some(known.insert(Arc::clone(&new)))),
+            Entry::Vacant(place) => {
+                let key = Arc::clone(place.key());
+                place.insert(Arc::clone(&new));
+                (key, None)
+            }
+        };
         for index in self.indexes.values_mut() {
             match &old {
                 Some(old) => index.replace(&key, old, &new),
                 None => index.insert(&key, &new),
             }
         }
-        self.objects.insert(key, Arc::clone(&new));
         match old {
             None => vec![Delta::Added(new)],
             Some(old) if old.meta().uid == new.meta().uid => vec![Delta::Updated { old, new }],
@@ -244,7 +248,7 @@ impl<K: Resource> Cache<K> {
     pub(super) fn replace(&self, objects: Vec<Arc<K>>) -> Vec<Delta<K>> {
         let objects: BTreeMap<String, Arc<K>> = objects.into_iter().map(|object| (object_key(object.meta()), object)).collect();
         let mut contents = self.write();
-        let gone: Vec<String> = contents.objects.keys().filter(|key| !objects.contains_key(*key)).cloned().collect();
+        let gone: Vec<Arc<str>> = contents.objects.keys().filter(|key| !objects.contains_key(key.as_ref())).cloned().collect();
         let mut deltas: Vec<Delta<K>> = gone.iter().filter_map(|key| contents.remove(key)).map(Delta::Deleted).collect();
         for (key, object) in objects {
             deltas.extend(contents.put(key, object));

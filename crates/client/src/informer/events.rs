@@ -6,21 +6,19 @@
 //! last, which makes the program larger and its build longer.
 
 use std::io::ErrorKind;
-use std::ops::Range;
 use std::pin::Pin;
-use std::sync::LazyLock;
 
 use futures::{AsyncBufRead, AsyncBufReadExt};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::api::WatchParams;
 use kube::core::{Request, Status};
 use kube::{Api, Error, Resource};
-use memchr::memmem::Finder;
 use serde::Deserialize;
-use serde::de::{DeserializeOwned, Error as _, IgnoredAny};
+use serde::de::Error as _;
 use serde_json::value::RawValue;
 
-use crate::metadata_only::{Stored, Written};
+use super::decoding::Decoder;
+use crate::metadata_only::Written;
 
 /// Bytes of room that a watch keeps for its next line.
 const KEPT_LINE_BYTES: usize = 16 << 10;
@@ -49,12 +47,9 @@ impl Events {
     }
 
     /// None: the watch has ended, perhaps in the middle of a line. An event `ERROR` is `Error::Api`.
-    pub(super) async fn next<K: DeserializeOwned>(&mut self) -> Result<Option<Event<K>>, Error> {
+    pub(super) async fn next<K>(&mut self, decoder: Decoder<K>) -> Result<Option<Event<K>>, Error> {
         while self.read_line().await? {
-            if let Some(unread) = managed_fields(&self.line) {
-                self.line.replace_range(unread, "");
-            }
-            match decode(self.line.trim_end()) {
+            match decode(self.line.trim_end(), decoder) {
                 // An empty line, or a last one that was cut off.
                 Err(Error::SerdeError(_)) if self.line.trim().is_empty() || !self.line.ends_with('\n') => {}
                 event => return event.map(Some),
@@ -80,33 +75,21 @@ fn is_cut_off(error: &(dyn std::error::Error + 'static)) -> bool {
         .any(|cause| cause.downcast_ref::<std::io::Error>().is_some_and(|cause| cause.kind() == ErrorKind::UnexpectedEof))
 }
 
-/// Where the object's own are, with the comma before them, if they can be found without reading it. No informer keeps them, and they take
-/// several times as long to decode as the rest of a Job.
-fn managed_fields(line: &str) -> Option<Range<usize>> {
-    // Neither can be inside of a string, where quotes are escaped.
-    static FIELD: LazyLock<Finder> = LazyLock::new(|| Finder::new(r#","managedFields":["#));
-    static SPEC: LazyLock<Finder> = LazyLock::new(|| Finder::new(r#""spec":"#));
-    // A template has metadata too.
-    let before_spec = &line.as_bytes()[..SPEC.find(line.as_bytes())?];
-    let start = FIELD.find(before_spec)?;
-    let list = start + FIELD.needle().len() - 1;
-    let mut values = serde_json::Deserializer::from_str(&line[list..]).into_iter::<IgnoredAny>();
-    values.next()?.ok()?;
-    Some(start..list + values.byte_offset())
-}
-
-fn decode<K: DeserializeOwned>(line: &str) -> Result<Event<K>, Error> {
+fn decode<K>(line: &str, decoder: Decoder<K>) -> Result<Event<K>, Error> {
     // As servers write events: the object's end is known without reading it twice.
-    let usual = || line.strip_prefix(r#"{"type":""#)?.strip_suffix('}')?.split_once(r#"","object":"#);
-    match usual().map(event) {
+    let usual = || {
+        let (r#type, rest) = line.strip_prefix(r#"{"type":""#)?.split_once('"')?;
+        Some((r#type, rest.strip_prefix(r#","object":"#)?.strip_suffix('}')?))
+    };
+    match usual().map(|parts| event(parts, decoder)) {
         Some(Ok(event)) => Ok(event),
-        _ => event(parts(line)?),
+        _ => event(parts(line)?, decoder),
     }
 }
 
-fn event<K: DeserializeOwned>((r#type, object): (&str, &str)) -> Result<Event<K>, Error> {
+fn event<K>((r#type, object): (&str, &str), decoder: Decoder<K>) -> Result<Event<K>, Error> {
     match r#type {
-        "ADDED" | "MODIFIED" => serde_json::from_str(object).map(Event::Put).map_err(Error::SerdeError),
+        "ADDED" | "MODIFIED" => decoder(object).map(Event::Put).map_err(Error::SerdeError),
         "DELETED" => Ok(Event::Deleted(Box::new(metadata(object)?))),
         "BOOKMARK" => Ok(Event::Bookmark(metadata(object)?.resource_version)),
         "ERROR" => Err(serde_json::from_str(object).map_or_else(Error::SerdeError, Error::Api)),
@@ -133,7 +116,7 @@ fn parts(line: &str) -> Result<(&str, &str), Error> {
 
 /// Name, namespace and version.
 fn metadata(object: &str) -> Result<ObjectMeta, Error> {
-    let Stored { metadata: Written { name, namespace, resource_version } } = serde_json::from_str(object).map_err(Error::SerdeError)?;
+    let Written { name, namespace, resource_version } = Written::of(object)?;
     Ok(ObjectMeta { name, namespace, resource_version, ..ObjectMeta::default() })
 }
 
@@ -142,7 +125,7 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use serde_json::{Value, json};
 
-    use super::*;
+    use super::{super::decoding::whole, *};
 
     fn events(text: &str) -> Events {
         Events { answer: Box::pin(futures::io::Cursor::new(text.to_owned())), line: String::new() }
@@ -162,7 +145,7 @@ mod tests {
             ("", None),
         ];
         for (text, event) in rows {
-            assert_eq!(events(text).next::<Value>().await.unwrap(), event, "{text}");
+            assert_eq!(events(text).next::<Value>(whole).await.unwrap(), event, "{text}");
         }
     }
 
@@ -175,17 +158,17 @@ mod tests {
         let owned = json!({"metadata": {"annotations": note, "managedFields": owners, "name": "j"}, "spec": spec});
         for sent in [&owned, &bare] {
             let line = format!(r#"{{"type":"ADDED","object":{sent}}}"#);
-            assert_eq!(events(&line).next::<Value>().await.unwrap(), Some(Event::Put(bare.clone())), "{line}");
+            assert_eq!(events(&line).next::<Value>(whole).await.unwrap(), Some(Event::Put(bare.clone())), "{line}");
         }
     }
 
     #[tokio::test]
     async fn what_is_no_change_is_an_error() {
         for text in [r#"{"type":"ERROR","object":{"code":410}}"#, r#"{"kind":"Status","code":410}"#] {
-            assert!(matches!(events(text).next::<Value>().await, Err(Error::Api(status)) if status.code == 410), "{text}");
+            assert!(matches!(events(text).next::<Value>(whole).await, Err(Error::Api(status)) if status.code == 410), "{text}");
         }
         for text in ["{\"type\":\"NEW\",\"object\":{}}\n", "{\"type\":\"ADDED\",\"object\":{\n", "{}\n"] {
-            assert!(matches!(events(text).next::<Value>().await, Err(Error::SerdeError(_))), "{text}");
+            assert!(matches!(events(text).next::<Value>(whole).await, Err(Error::SerdeError(_))), "{text}");
         }
     }
 }

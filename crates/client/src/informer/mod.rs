@@ -4,6 +4,7 @@
 //! Never: polls; gives up (it retries for ever, with bounded delays and without jitter, so that a run can be replayed).
 
 mod cache;
+pub mod decoding;
 mod events;
 #[cfg(test)]
 mod faults_test;
@@ -23,6 +24,7 @@ use tokio::sync::SetOnce;
 use tokio::time::{Instant, sleep, timeout};
 
 pub use cache::{Cache, Delta, object_key};
+use decoding::Decoder;
 use events::{Event, Events};
 use page::Page;
 
@@ -57,6 +59,7 @@ pub struct Informer<K> {
     synced: Arc<SetOnce<()>>,
     handlers: Vec<Handler<K>>,
     handlers_of_all: Vec<HandlerOfAll<K>>,
+    decoder: Decoder<K>,
     transform: Option<Transform<K>>,
     backoff: Backoff,
 }
@@ -88,6 +91,7 @@ where
             synced,
             handlers: Vec::new(),
             handlers_of_all: Vec::new(),
+            decoder: decoding::whole,
             transform: None,
             backoff: Backoff::new(RECONNECT),
         };
@@ -107,6 +111,11 @@ where
     /// Changes every object before the cache and the handlers see it: what nobody reads need not be kept.
     pub fn set_transform(&mut self, transform: impl Fn(&mut K) + Send + 'static) {
         self.transform = Some(Box::new(transform));
+    }
+
+    /// For kinds that change often: what nobody reads need not be decoded either.
+    pub fn set_decoder(&mut self, decoder: Decoder<K>) {
+        self.decoder = decoder;
     }
 
     fn reduced(&self, mut object: K) -> K {
@@ -182,7 +191,7 @@ where
                 Err(_) => return Err(PageError::Failed("no answer in time".to_owned())),
             };
             for text in page.items.into_iter().flatten() {
-                let object = serde_json::from_str(text.get()).map_err(|error| PageError::Failed(error.to_string()))?;
+                let object = (self.decoder)(text.get()).map_err(|error| PageError::Failed(error.to_string()))?;
                 objects.push(self.cache.shared(self.reduced(object)));
             }
             match page.metadata.continue_.filter(|token| !token.is_empty()) {
@@ -248,7 +257,7 @@ where
         };
         let mut has_events = false;
         loop {
-            let event = match timeout(WATCH_SILENCE, events.next()).await {
+            let event = match timeout(WATCH_SILENCE, events.next(self.decoder)).await {
                 Ok(Ok(Some(event))) => event,
                 Ok(Err(error)) => return ended_by(&error),
                 Ok(Ok(None)) if has_events || begun.elapsed() >= WATCH_MINIMUM => return Ended::Closed,
