@@ -4,6 +4,7 @@
 //! Never: the store; a decision outside `pod`, `pressure` and `shell::admission`.
 
 mod accept;
+mod cached_pods;
 pub mod elapsed;
 mod error;
 pub mod limits;
@@ -115,7 +116,8 @@ pub async fn run(
 
     let of_this_node = ListParams::default().fields(&format!("spec.nodeName={}", options.node_name));
     let (mut informer, cache) = Informer::new(Api::<Pod>::all(client.clone()), of_this_node);
-    informer.set_transform(pod::spec::reduce_terminal);
+    informer.set_decoder(cached_pods::decode);
+    informer.set_transform(cached_pods::reduce);
     let host_ports_changed = network::follow::watch_host_ports(&mut informer);
     let (changed, changes) = watch::channel(());
     informer.add_handler(move |_| changed.send_replace(()));

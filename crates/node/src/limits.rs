@@ -198,3 +198,9 @@ pub const EXEC_OUTPUT_GRACE: Duration = Duration::from_secs(1);
 pub const STREAM_READ_BYTES: usize = 32 * 1024;
 /// How long a forwarded connection stays open for the client's part when the Pod has closed its own.
 pub const PORT_LINGER: Duration = Duration::from_secs(1);
+/// How long a worker waits for the watch to show the end that it has written. After that it goes on with a copy of the Pod of its own.
+pub const END_SHOWN_PATIENCE: Duration = Duration::from_millis(200);
+/// Files of a Pod's only volume that are written on the threads which everybody needs.
+pub const QUICK_FILES: usize = 4;
+/// Bytes of each of these.
+pub const QUICK_FILE_BYTES: usize = 16 << 10;

@@ -9,6 +9,8 @@ use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 
+use crate::{Error, error::Context as _};
+
 /// The shared surroundings of a Pod's containers.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
@@ -87,7 +89,7 @@ pub struct ContainerSpec {
     pub stdin_once: bool,
     /// A terminal, in which standard output and error are one.
     pub tty: bool,
-    /// CRI-format log file; its directory exists.
+    /// CRI-format log file; the runtime makes its directory.
     pub log_path: PathBuf,
     /// Where the termination message is read from in the container; None: not wanted.
     pub termination_message_path: Option<String>,
@@ -95,6 +97,13 @@ pub struct ContainerSpec {
     pub start_matters: bool,
     /// Id of a running container of the same Pod, into whose process namespace this one comes. With that container it ends.
     pub sees_processes_of: Option<String>,
+}
+
+impl ContainerSpec {
+    /// Blocks.
+    pub(crate) fn make_log_directory(&self) -> Result<(), Error> {
+        self.log_path.parent().map_or(Ok(()), std::fs::create_dir_all).context(|| format!("make a place for {}", self.log_path.display()))
+    }
 }
 
 /// A bind mount of a host path.

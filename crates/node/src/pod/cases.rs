@@ -477,13 +477,13 @@ fn patches_hold_what_changed() {
     let types: Vec<&str> = patch["status"]["conditions"].as_array().unwrap().iter().map(|c| c["type"].as_str().unwrap()).collect();
     assert!(!types.contains(&"PodScheduled"), "conditions of others are not sent: {types:?}");
     let order = patch["status"]["$setElementOrder/conditions"].as_array().unwrap();
-    assert_eq!((&order[0]["type"], &order[4]["type"]), (&json!("PodReadyToStartContainers"), &json!("PodScheduled")));
+    assert_eq!((&order[0]["type"], &order[4]["type"]), (&"PodReadyToStartContainers".into(), &"PodScheduled".into()));
     pod.status = Some(live.clone());
     assert_eq!(status_patch(&pod, &live), None);
     let later = status(&pod, &observed(vec![running("a", 0, 0)]), at(500));
     assert_eq!(status_patch(&pod, &later), None, "time alone changes nothing");
     let ended = status(&pod, &observed(vec![exited("a", 0, 0, 0, 6)]), at(7));
     let patch = status_patch(&pod, &ended).unwrap();
-    let keys: Vec<&String> = patch["status"].as_object().unwrap().keys().collect();
+    let keys: Vec<_> = patch["status"].as_object().unwrap().keys().collect();
     assert_eq!(keys.len(), 3, "phase, conditions and containerStatuses: {keys:?}");
 }

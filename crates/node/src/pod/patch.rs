@@ -4,7 +4,7 @@
 //! Never: a condition that did not change (others write conditions too); a patch for nothing but the order of conditions.
 
 use k8s_openapi::api::core::v1::{Pod, PodStatus};
-use serde_json::{Map, Value, json};
+use piecework_json::{Map, Value, json};
 
 /// Lists that a strategic merge patch would merge by key although the agent means the whole list.
 const REPLACED_LISTS: [&str; 2] = ["podIPs", "hostIPs"];
@@ -39,7 +39,7 @@ pub fn status_patch(pod: &Pod, new: &PodStatus) -> Option<Value> {
                 if conditions.is_empty() {
                     continue;
                 }
-                changed.extend(order.map(|order| ("$setElementOrder/conditions".to_owned(), order)));
+                changed.extend(order.map(|order| ("$setElementOrder/conditions", order)));
             }
             (list, Value::Array(items)) if REPLACED_LISTS.contains(&list) && known.is_some() => items.push(json!({"$patch": "replace"})),
             _ => {}
@@ -47,7 +47,7 @@ pub fn status_patch(pod: &Pod, new: &PodStatus) -> Option<Value> {
         changed.insert(key, value);
     }
     changed.extend(old.into_iter().map(|(gone, _)| (gone, Value::Null)));
-    (!changed.is_empty()).then(|| Value::from_iter([("metadata", json!({"uid": pod.metadata.uid})), ("status", changed.into())]))
+    (!changed.is_empty()).then(|| json!({"metadata": {"uid": pod.metadata.uid}, "status": changed}))
 }
 
 /// Only the entries that differ; explicit nulls where a reason or message went away, or it would stay.
@@ -60,7 +60,7 @@ fn keep_changed(conditions: &mut Vec<Value>, known: Option<&Value>) {
         }
         if let (Some(fields), Some(old)) = (condition.as_object_mut(), old.and_then(Value::as_object)) {
             for key in old.keys() {
-                fields.entry(key.clone()).or_insert(Value::Null);
+                fields.get_or_insert_with(key.clone(), Value::default);
             }
         }
         true
@@ -78,8 +78,8 @@ fn order(known: Option<&Value>, wanted: &Value) -> Option<Value> {
     (merged != wanted).then(|| wanted.into_iter().map(|type_| json!({"type": type_})).collect())
 }
 
-fn object(status: &PodStatus) -> Map<String, Value> {
-    match serde_json::to_value(status) {
+fn object(status: &PodStatus) -> Map {
+    match piecework_json::to_value(status) {
         Ok(Value::Object(fields)) => fields,
         _ => Map::new(),
     }

@@ -201,21 +201,6 @@ pub fn has_begun(pod: &Pod) -> bool {
     pod.status.as_ref().is_some_and(|status| status.start_time.is_some())
 }
 
-/// Lets go of what nobody asks of a Pod that is over: nothing is mounted any more, and lists that were read with room for more are as long
-/// as they are. A node may have thousands of them.
-pub fn reduce_terminal(pod: &mut Pod) {
-    if !has_ended(pod) {
-        return;
-    }
-    if let Some(spec) = &mut pod.spec {
-        spec.volumes = None;
-    }
-    if let Some(status) = &mut pod.status {
-        status.conditions.iter_mut().for_each(Vec::shrink_to_fit);
-        status.container_statuses.iter_mut().for_each(Vec::shrink_to_fit);
-    }
-}
-
 pub fn is_deleted(pod: &Pod) -> bool {
     pod.metadata.deletion_timestamp.is_some()
 }

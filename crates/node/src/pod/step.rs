@@ -104,6 +104,10 @@ fn look(desired: Option<&Pod>, observed: &Observed, now: Timestamp, silent: bool
     let Some(pod_spec) = pod.spec.as_ref() else { return Vec::new() };
     let mut actions = Vec::new();
 
+    // The sandbox goes only after the last status, and nothing is observed after it.
+    if spec::has_ended(pod) && matches!(observed.sandbox, Sandbox::Removed) && !spec::is_deleted(pod) {
+        return actions;
+    }
     let told = !silent || spec::has_ended(pod) || outcome::ending(pod, observed, now).is_some();
     let next_status = told.then(|| status::status(pod, observed, now));
     let written = next_status.as_ref().is_some_and(|next| !patch::differs(pod, next));

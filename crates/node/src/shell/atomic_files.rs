@@ -6,12 +6,15 @@
 use std::collections::BTreeSet;
 use std::fs;
 use std::io::{self, ErrorKind, Write};
-use std::os::unix::fs::{OpenOptionsExt, PermissionsExt, fchown, symlink};
+use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
+use std::os::unix::fs::{PermissionsExt, fchown, symlink};
 use std::path::{Path, PathBuf};
 
 use piecework_removal::remove_tree;
+use rustix::fs::{CWD, Mode, OFlags, fchmod, mkdirat, openat, symlinkat};
+use rustix::io::Errno;
 
-use super::volume::{GROUP_DIRECTORY_MODE, give_to_group};
+use super::volume::GROUP_DIRECTORY_MODE;
 use crate::resolve::volumes::File;
 
 const DATA: &str = "..data";
@@ -20,8 +23,10 @@ const DIRECTORY_MODE: u32 = 0o755;
 
 /// Makes the directory hold exactly these files. Nothing is touched when it does.
 pub fn write(path: &Path, files: &[File], group: Option<u32>) -> io::Result<()> {
-    if !path.is_dir() {
-        return first(path, files, group);
+    match fs::create_dir(path) {
+        Ok(()) => return first(path, files, group),
+        Err(error) if error.kind() == ErrorKind::AlreadyExists => {}
+        Err(_) => return fs::create_dir_all(path).and_then(|()| first(path, files, group)),
     }
     let current = fs::read_link(path.join(DATA)).ok();
     if current.as_ref().is_some_and(|current| holds(&path.join(current), files, group)) {
@@ -33,10 +38,7 @@ pub fn write(path: &Path, files: &[File], group: Option<u32>) -> io::Result<()> 
     let new = path.join(&name);
     // What an agent left that was stopped in the middle.
     remove(&new)?;
-    make_directory(&new, group)?;
-    for file in files {
-        write_one(&new, file, group)?;
-    }
+    write_version(CWD, &new, files, group)?;
     remove(&path.join(NEXT))?;
     symlink(&name, path.join(NEXT))?;
     fs::rename(path.join(NEXT), path.join(DATA))?;
@@ -54,16 +56,19 @@ pub fn write(path: &Path, files: &[File], group: Option<u32>) -> io::Result<()> 
 /// The same where nothing is yet: nobody reads, and nothing has to go. What is cut off half-way has no `DATA`, so it is made anew.
 fn first(path: &Path, files: &[File], group: Option<u32>) -> io::Result<()> {
     const NAME: &str = "..1";
-    make_directory(path, group)?;
-    let new = path.join(NAME);
-    make_directory(&new, group)?;
-    for file in files {
-        write_one(&new, file, group)?;
-    }
+    let volume = open_directory(CWD, path, group)?;
+    write_version(volume.as_fd(), Path::new(NAME), files, group)?;
     for name in first_parts(files) {
-        symlink(Path::new(DATA).join(&name), path.join(&name))?;
+        symlinkat(Path::new(DATA).join(&name), &volume, &name)?;
     }
-    symlink(NAME, path.join(DATA))
+    Ok(symlinkat(NAME, &volume, DATA)?)
+}
+
+/// A new directory with the files.
+fn write_version(parent: BorrowedFd<'_>, name: &Path, files: &[File], group: Option<u32>) -> io::Result<()> {
+    mkdirat(parent, name, Mode::RWXU)?;
+    let version = open_directory(parent, name, group)?;
+    files.iter().try_for_each(|file| write_one(version.as_fd(), file, group))
 }
 
 /// The content of one file as readers see it.
@@ -79,8 +84,17 @@ pub fn written(volumes: &Path) -> BTreeSet<String> {
 
 pub(super) fn make_directory(path: &Path, group: Option<u32>) -> io::Result<()> {
     fs::create_dir_all(path)?;
-    fs::set_permissions(path, fs::Permissions::from_mode(if group.is_some() { GROUP_DIRECTORY_MODE } else { DIRECTORY_MODE }))?;
-    give_to_group(path, group)
+    open_directory(CWD, path, group).map(drop)
+}
+
+/// Gives a new directory its mode and group.
+fn open_directory(parent: BorrowedFd<'_>, name: &Path, group: Option<u32>) -> io::Result<OwnedFd> {
+    let directory = openat(parent, name, OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty())?;
+    fchmod(&directory, Mode::from(if group.is_some() { GROUP_DIRECTORY_MODE } else { DIRECTORY_MODE }))?;
+    if group.is_some() {
+        fchown(&directory, None, group)?;
+    }
+    Ok(directory)
 }
 
 fn mode(file: &File, group: Option<u32>) -> u32 {
@@ -105,18 +119,22 @@ fn count(directory: &Path) -> io::Result<usize> {
     Ok(total)
 }
 
-fn write_one(directory: &Path, file: &File, group: Option<u32>) -> io::Result<()> {
-    let target = directory.join(&file.path);
-    let mut parent = directory.to_owned();
+fn write_one(directory: BorrowedFd<'_>, file: &File, group: Option<u32>) -> io::Result<()> {
+    let mut parent = PathBuf::new();
     for part in file.path.parent().into_iter().flat_map(Path::components) {
         parent.push(part);
-        if !parent.is_dir() {
-            make_directory(&parent, group)?;
+        match mkdirat(directory, &parent, Mode::RWXU) {
+            Ok(()) => drop(open_directory(directory, &parent, group)?),
+            Err(Errno::EXIST) => {}
+            Err(error) => return Err(error.into()),
         }
     }
-    let mut open = fs::OpenOptions::new().write(true).create_new(true).mode(0o600).open(&target)?;
+    let new = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
+    let mut open = fs::File::from(openat(directory, &file.path, new, Mode::RUSR | Mode::WUSR)?);
     open.write_all(&file.content)?;
-    give_to_group(&target, group)?;
+    if group.is_some() {
+        fchown(&open, None, group)?;
+    }
     if file.owner.is_some() {
         match fchown(&open, file.owner, None) {
             // Without root there may be no such user; the container's start says so.

@@ -30,6 +30,11 @@ impl Memory {
         Memory { directory, mounts, coming_and_going: Arc::default() }
     }
 
+    /// Whether `open` would neither mount anything now, nor wait for who takes the filesystem away.
+    pub fn is_ready(&self) -> bool {
+        !self.mounts || (self.coming_and_going.try_lock().is_ok() && self.mounted().unwrap_or(false))
+    }
+
     /// Makes the directory of one Pod. The error text says what was wrong.
     pub fn open(&self, pod: &Path) -> Result<(), String> {
         let _alone = self.coming_and_going.lock().unwrap_or_else(PoisonError::into_inner);

@@ -78,7 +78,7 @@ impl Paths {
 
 /// The API's names hold neither slashes nor a leading dot; a foreign server might send anything.
 fn safe(name: &str) -> String {
-    let plain: String = name.chars().map(|c| if c == '/' || c == '\0' { '_' } else { c }).collect();
+    let plain: String = name.replace(['/', '\0'], "_");
     if plain.starts_with('.') || plain.is_empty() { format!("_{plain}") } else { plain }
 }
 

@@ -14,11 +14,12 @@ use tokio::sync::OnceCell;
 use super::context::Context;
 use super::memory::Memory;
 use super::{atomic_files, disk, sources, volume};
+use crate::limits::{QUICK_FILE_BYTES, QUICK_FILES};
 use crate::pod::spec::all_containers;
 use crate::resolve::awaited::awaited;
 use crate::resolve::projected::Origin;
 use crate::resolve::sources::Wanted;
-use crate::resolve::volumes::{Places, Preparation, Taken, preparations};
+use crate::resolve::volumes::{File, Places, Preparation, Taken, preparations};
 use crate::resolve::{ConfigError, Unmade};
 
 #[derive(Debug, Default)]
@@ -61,6 +62,17 @@ pub async fn missing(context: &Context, pod: &Pod) -> Option<Unmade> {
         }
     }
     None
+}
+
+/// Whether to make these costs less than to hand them to another thread: a few small files in memory, as those of a ServiceAccount. They
+/// have to be all volumes of the Pod, or another container might hold its lock for long.
+pub fn is_quick(spec: &PodSpec, preparations: &[(String, Preparation)]) -> bool {
+    let is_small = |file: &File| file.content.len() <= QUICK_FILE_BYTES && file.path.components().count() == 1;
+    match (spec.volumes.as_deref().unwrap_or_default(), preparations) {
+        ([], []) => true,
+        ([_], [(_, Preparation::Files { files, .. })]) => files.len() <= QUICK_FILES && files.iter().all(is_small),
+        _ => false,
+    }
 }
 
 impl PodVolumes {

@@ -11,7 +11,7 @@ use piecework_client::complaint::plain;
 use piecework_runtime::{ContainerSpec, ContainerState, ContainerStatus};
 
 use super::context::Context;
-use super::pod_volumes::{PodVolumes, places};
+use super::pod_volumes::{PodVolumes, is_quick, places};
 use super::turns::Making;
 use super::withdrawal::Withdrawal;
 use super::{disk, events, follow, sources};
@@ -90,7 +90,7 @@ pub async fn start(context: &Context, pod: &Pod, container: &Container, attempt:
 
 /// Removes the logs of runs before `oldest`: of a container that is restarted for ever only so many are kept.
 fn forget_logs(directory: &Path, oldest: u32) -> io::Result<()> {
-    if oldest == 0 {
+    if !directory.exists() {
         return Ok(());
     }
     for entry in std::fs::read_dir(directory)? {
@@ -153,17 +153,18 @@ async fn try_start(
     };
     let (specification, plan) = container_spec(&ingredients).map_err(refusal)?;
     context.host_paths.answer(&plan.preparations).await.map_err(refusal)?;
-    let logs = context.paths.container_logs(pod, &container.name);
-    let oldest = attempt.saturating_sub(LOGS_OF_EARLIER_RUNS);
+    if attempt > LOGS_OF_EARLIER_RUNS {
+        let logs = context.paths.container_logs(pod, &container.name);
+        let forget = move || forget_logs(&logs, attempt - LOGS_OF_EARLIER_RUNS).map_err(|error| format!("{}: {error}", logs.display()));
+        disk::work(forget).await.flatten().map_err(create)?;
+    }
     let (memory, files) = (context.memory.clone(), context.paths.files(uid));
-    let prepared = disk::work(move || {
+    let is_quick = is_quick(pod_spec, &plan.preparations) && memory.is_ready();
+    let prepare = move || {
         volumes.make(&memory, &files, &plan.preparations).map_err(refusal)?;
-        super::mount_points::make(&plan.mounts, &files)
-            .map_err(|error| create(format!("make a place for a volume in another: {error}")))?;
-        let logs_made = std::fs::create_dir_all(&logs).and_then(|()| forget_logs(&logs, oldest));
-        logs_made.map_err(|error| create(format!("{}: {error}", logs.display())))
-    });
-    prepared.await.map_err(create)??;
+        super::mount_points::make(&plan.mounts, &files).map_err(|error| create(format!("make a place for a volume in another: {error}")))
+    };
+    if is_quick { prepare() } else { disk::work(prepare).await.map_err(create)? }?;
     let specification = ContainerSpec { sees_processes_of, ..specification };
     let started = context.turns.make(pod, Making::Container, withdrawal.unless(context.runtime.start_container(&specification)));
     started.await.ok_or((WITHDRAWN, String::new()))?.map_err(|error| match error {

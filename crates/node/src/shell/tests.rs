@@ -281,6 +281,7 @@ async fn logs_come_through_the_api_server_and_stay_until_the_pod_is_gone() {
     let pod = house.until("p", is("Running")).await;
     let id = format!("{}_main_0", pod.metadata.uid.as_deref().unwrap());
     let log = house.runtime.spec(&id).unwrap().log_path;
+    std::fs::create_dir_all(log.parent().unwrap()).unwrap();
     std::fs::write(&log, "2024-01-01T00:00:01Z stdout F 3.14\n").unwrap();
     assert_eq!(house.api().logs("p", &LogParams::default()).await.unwrap(), "3.14\n");
     let followed = {
@@ -360,6 +361,7 @@ async fn messages_from_logs_outlive_the_agent() {
     let id = |name: &str| format!("{}_{name}_0", pod.metadata.uid.as_deref().unwrap());
     house.stop_agent().await;
     let log = house.runtime.spec(&id("ends")).unwrap().log_path;
+    std::fs::create_dir_all(log.parent().unwrap()).unwrap();
     std::fs::write(log, "2024-01-01T00:00:01Z stdout F last words\n").unwrap();
     house.runtime.finish(&id("ends"), Outcome::Code(3));
 

@@ -135,7 +135,7 @@ pub fn remove_all(directory: &Path) -> io::Result<()> {
     fs::remove_dir(directory)
 }
 
-pub(super) fn give_to_group(path: &Path, group: Option<u32>) -> io::Result<()> {
+fn give_to_group(path: &Path, group: Option<u32>) -> io::Result<()> {
     match group {
         Some(group) => std::os::unix::fs::chown(path, None, Some(group)),
         None => Ok(()),

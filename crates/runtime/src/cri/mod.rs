@@ -230,7 +230,11 @@ impl CriRuntime {
             serde_json::from_str(text).map_err(|error| Error::Failed(format!("sandbox {}: {error}", spec.sandbox)))?;
         let files = self.files(&spec.sandbox)?;
         let prepared = spec.clone();
-        let (sources, extra) = blocking(move || Ok((files.sources(&prepared)?, files.prepare(&prepared)?))).await?;
+        let prepare = move || {
+            prepared.make_log_directory()?;
+            Ok((files.sources(&prepared)?, files.prepare(&prepared)?))
+        };
+        let (sources, extra) = blocking(prepare).await?;
         let mut config = config::container(&self.root, &sandbox_spec, spec, &sources, extra)?;
         if let Some(other) = spec.sees_processes_of.as_deref().filter(|_| !sandbox_spec.share_processes) {
             config::see_processes_of(&mut config, self.running(other).await?.id);

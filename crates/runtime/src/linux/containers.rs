@@ -153,6 +153,7 @@ impl Shared {
         {
             tracing::warn!(container = spec.id, %error, "what earlier runs of a container left stays until its Pod is gone");
         }
+        spec.make_log_directory()?;
         fs::create_dir_all(&directory).context(|| format!("make {}", directory.display()))?;
         // Last, because it has to be given back if anything fails from here on.
         let prepared = self.roots.take(&self.directories, spec)?;

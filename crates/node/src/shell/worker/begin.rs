@@ -18,6 +18,7 @@ use tokio::time::Instant;
 
 use super::Worker;
 use super::take::{Done, Write};
+use crate::limits::END_SHOWN_PATIENCE;
 use crate::pod::attempt::{AttemptState, Hook};
 use crate::pod::observed::{Observation, Sandbox};
 use crate::pod::outcome::{self, Stop};
@@ -179,9 +180,13 @@ impl Worker {
         }
         self.status_delay.end();
         self.status.begin();
-        let context = Arc::clone(&self.context);
+        let (context, mut updates) = (Arc::clone(&self.context), self.updates.clone());
         self.waiting.spawn(async move {
             let written = deletion::write_status(&context, &pod, &status).await;
+            if written.is_ok() && matches!(status.phase.as_deref(), Some("Succeeded" | "Failed")) {
+                let shown = updates.wait_for(|shown| shown.as_deref().is_none_or(spec::has_ended));
+                let _ = tokio::time::timeout(END_SHOWN_PATIENCE, shown).await;
+            }
             Done::StatusWritten(Box::new((*status, written)))
         });
     }
