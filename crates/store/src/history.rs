@@ -7,6 +7,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use crate::model::{Change, Revision};
+use crate::places::Places;
 use crate::recorded::{Place, Recorded};
 
 /// What a change costs beside its key and value, roughly.
@@ -56,7 +57,7 @@ pub(super) fn change_bytes(key: usize, value: usize) -> usize {
 #[derive(Debug, Default)]
 pub(super) struct History {
     /// Older than everything in `resident`.
-    spilled: VecDeque<Place>,
+    spilled: Places,
     resident: VecDeque<Remembered>,
     /// Of both.
     bytes: usize,
@@ -112,7 +113,7 @@ impl History {
 
     /// Forgets changes up to `revision`; adds the rows that nothing needs any more.
     pub(super) fn forget_through(&mut self, revision: Revision, rows: &mut Vec<i64>) {
-        while let Some(place) = pop_if(&mut self.spilled, |place| place.revision <= revision) {
+        while let Some(place) = self.spilled.pop_through(revision) {
             self.bytes -= place.bytes();
             rows.extend(place.needless_rows());
         }
@@ -130,13 +131,12 @@ impl History {
 
     /// Places of the first spilled changes after `after`: `count` of them, and the rest of the last one's transaction.
     pub(super) fn places_after(&self, after: Revision, count: usize) -> Vec<Place> {
-        let first = self.spilled.partition_point(|place| place.revision <= after);
         let mut places: Vec<Place> = Vec::new();
-        for place in self.spilled.range(first..) {
+        for place in self.spilled.after(after) {
             if places.len() >= count && places.last().is_some_and(|last| last.revision != place.revision) {
                 break;
             }
-            places.push(*place);
+            places.push(place);
         }
         places
     }

@@ -18,6 +18,7 @@ mod memory;
 mod model;
 #[cfg(test)]
 mod model_test;
+mod places;
 mod recorded;
 mod sizes;
 mod watch;

@@ -51,6 +51,15 @@ impl Place {
         Place::new(recorded.change.revision, recorded.row, recorded.previous_row, deletes, bytes, at)
     }
 
+    pub(super) fn numbers(&self) -> [i64; 5] {
+        [self.revision.cast_signed(), self.row, self.before, self.bytes.into(), self.at.into()]
+    }
+
+    /// What `numbers` gave.
+    pub(super) fn from_numbers([revision, row, before, bytes, at]: [i64; 5]) -> Self {
+        Place { revision: revision.cast_unsigned(), row, before, bytes: bytes as u32, at: at as u32 }
+    }
+
     pub(super) fn previous_row(&self) -> Option<i64> {
         (self.before != 0).then_some(self.before.abs())
     }
