@@ -1,82 +1,77 @@
-//! The allocator of the whole process, and how what was freed goes back to the kernel.
+//! The allocator of the whole process: which library a block comes from.
 //!
-//! In: threads that are about to sleep. Out: memory. Never: work on the way of a request.
+//! In: sizes and alignments. Out: blocks. Never: a state of its own: a block's size says whose it is.
+//!
+//! Objects are trees of small blocks, which mimalloc is made for.
 
 use std::{
-    cell::Cell,
-    sync::atomic::{AtomicBool, Ordering},
-    time::Duration,
+    alloc::{GlobalAlloc, Layout, System},
+    ops::RangeInclusive,
 };
 
-use nix::sys::{
-    resource::{UsageWho, getrusage},
-    time::TimeValLike,
-};
-use tokio::time::Instant;
+use mimalloc::MiMalloc;
 
-use crate::program_text;
-
-/// Objects are trees of small allocations, which this allocator is made for.
 #[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+static ALLOCATOR: Allocator = Allocator;
 
+/// Sizes that the C library serves. mimalloc has them in pages of 512 KiB and 4 MiB, for each size and thread, and gives nothing of a page
+/// back while one block of it is in use.
+const MIDDLE_SIZES: RangeInclusive<usize> = (10 << 10) + 1..=512 << 10;
+
+// Of mimalloc's own interface, which the crate shows only in part.
 unsafe extern "C" {
-    /// Of the allocator's own interface, which the crate shows only in part.
-    fn mi_collect(force: bool);
+    safe fn mi_malloc(size: usize) -> *mut u8;
+    safe fn mi_collect(force: bool);
 }
 
-/// How often a thread that goes to sleep looks how much there is to do.
-const LOOK_INTERVAL: Duration = Duration::from_millis(300);
-/// A thread that has seen nothing but idleness for so long gives memory back.
-const COLLECT_INTERVAL: Duration = Duration::from_secs(5);
-/// A process that used more than this part of one core since the last look is at work, and would ask the kernel for the same memory again
-/// at once.
-const BUSY: f64 = 0.2;
+struct Allocator;
 
-/// Whether the process has worked since it was idle last; its start is work.
-static WORKED: AtomicBool = AtomicBool::new(true);
-
-/// What a thread saw when it went to sleep.
-#[derive(Clone, Copy)]
-struct Look {
-    at: Instant,
-    /// Processor time of the process by then.
-    used: Duration,
-    idle_since: Instant,
+fn is_middle(size: usize) -> bool {
+    MIDDLE_SIZES.contains(&size)
 }
 
-/// What one thread allocated and another one freed stays with the first until that allocates again or calls this. After much work a
-/// server's threads do not allocate again.
-pub fn before_sleep() {
-    thread_local! {
-        static LAST: Cell<Option<Look>> = const { Cell::new(None) };
-    }
-    let at = Instant::now();
-    let last = LAST.get();
-    if last.is_some_and(|last| at.duration_since(last.at) < LOOK_INTERVAL) {
-        return;
-    }
-    let Some(used) = processor_time() else { return };
-    let Some(last) = last else { return LAST.set(Some(Look { at, used, idle_since: at })) };
-    let share = used.saturating_sub(last.used).as_secs_f64() / at.duration_since(last.at).as_secs_f64();
-    let mut idle_since = last.idle_since;
-    if share >= BUSY {
-        idle_since = at;
-        WORKED.store(true, Ordering::Relaxed);
-    } else if at.duration_since(idle_since) >= COLLECT_INTERVAL {
-        idle_since = at;
-        // SAFETY: the function has no preconditions; it touches only memory that is free.
-        unsafe { mi_collect(true) };
-        if WORKED.swap(false, Ordering::Relaxed) {
-            trim_c_heap();
-            program_text::release();
+// SAFETY: callers name the size that a block was asked for, so it goes back to the library that it came from.
+unsafe impl GlobalAlloc for Allocator {
+    unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
+        match layout.size() {
+            size if is_middle(size) => unsafe { System.alloc(layout) },
+            // All its blocks are aligned so. To ask for it leads those above 1 KiB a slow way.
+            size if layout.align() <= align_of::<usize>() => mi_malloc(size),
+            _ => unsafe { MiMalloc.alloc(layout) },
         }
     }
-    LAST.set(Some(Look { at, used, idle_since }));
+
+    unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
+        unsafe { if is_middle(layout.size()) { System.alloc_zeroed(layout) } else { MiMalloc.alloc_zeroed(layout) } }
+    }
+
+    unsafe fn dealloc(&self, block: *mut u8, layout: Layout) {
+        unsafe { if is_middle(layout.size()) { System.dealloc(block, layout) } else { MiMalloc.dealloc(block, layout) } }
+    }
+
+    unsafe fn realloc(&self, block: *mut u8, layout: Layout, size: usize) -> *mut u8 {
+        match (is_middle(layout.size()), is_middle(size)) {
+            (false, false) => unsafe { MiMalloc.realloc(block, layout, size) },
+            (true, true) => unsafe { System.realloc(block, layout, size) },
+            _ => unsafe {
+                let new = self.alloc(Layout::from_size_align_unchecked(size, layout.align()));
+                if !new.is_null() {
+                    new.copy_from_nonoverlapping(block, size.min(layout.size()));
+                    self.dealloc(block, layout);
+                }
+                new
+            },
+        }
+    }
 }
 
-/// SQLite allocates from the C library, which keeps what lies between blocks that are in use.
-fn trim_c_heap() {
+/// Gives the kernel what is free of this thread's small blocks.
+pub fn collect() {
+    mi_collect(true);
+}
+
+/// The same for the C library, which SQLite allocates from too: by itself it keeps what lies between blocks that are in use.
+pub fn trim() {
     #[cfg(target_env = "gnu")]
     // SAFETY: the function has no preconditions; it touches only memory that is free.
     unsafe {
@@ -84,16 +79,26 @@ fn trim_c_heap() {
     }
 }
 
-/// For the beginning of the process. Pages of 2 MiB make an idle server, which uses a little of each, twice as large, and a busy one no
-/// faster.
-pub fn without_large_pages() {
-    // Where the kernel has none, nothing changes.
-    let _ = nix::sys::prctl::set_thp_disable(true);
-}
+#[cfg(test)]
+mod tests {
+    use super::*;
 
-/// Of all threads since the process began.
-pub fn processor_time() -> Option<Duration> {
-    let usage = getrusage(UsageWho::RUSAGE_SELF).ok()?;
-    let microseconds = usage.user_time().num_microseconds() + usage.system_time().num_microseconds();
-    Some(Duration::from_micros(microseconds.try_into().ok()?))
+    #[test]
+    fn a_block_keeps_its_content_and_alignment_from_any_size_to_any_other() {
+        let (least, most) = MIDDLE_SIZES.into_inner();
+        let sizes = [1, 24, least - 1, least, most, most + 1];
+        for (from, to) in sizes.into_iter().flat_map(|from| sizes.map(|to| (from, to))) {
+            for align in [1, 8, 16, 4096] {
+                let layout = |size| Layout::from_size_align(size, align).expect("a power of two");
+                // SAFETY: each block is used within its size, and freed once.
+                unsafe {
+                    let old = ALLOCATOR.alloc(layout(from));
+                    old.write_bytes(7, from);
+                    let new = ALLOCATOR.realloc(old, layout(from), to);
+                    assert_eq!((old.addr() % align, new.addr() % align, *new, *new.add(from.min(to) - 1)), (0, 0, 7, 7), "{from} {to}");
+                    ALLOCATOR.dealloc(new, layout(to));
+                }
+            }
+        }
+    }
 }

@@ -7,7 +7,7 @@ use std::{io, time::Duration};
 
 use tokio::runtime::{Builder, Runtime};
 
-use crate::allocator;
+use crate::idle_memory;
 
 /// Threads for work that blocks at one time; more waits. Each keeps some memory of its own while it lives.
 const BLOCKING_THREADS: usize = 64;
@@ -23,7 +23,7 @@ pub fn runtime(builder: &mut Builder) -> io::Result<Runtime> {
     runtime.spawn(async {
         loop {
             // The one that stays would keep its memory for ever.
-            drop(tokio::task::spawn_blocking(allocator::before_sleep));
+            drop(tokio::task::spawn_blocking(idle_memory::before_sleep));
             tokio::time::sleep(BLOCKING_THREAD_WAKE_INTERVAL).await;
         }
     });

@@ -13,6 +13,7 @@ mod controllers_only;
 mod data_directory;
 mod ephemeral;
 mod house;
+mod idle_memory;
 mod image;
 mod kubeconfig;
 mod log_queue;
@@ -65,7 +66,7 @@ fn main() -> ExitCode {
         return ExitCode::from(code);
     }
     allow_open_files();
-    allocator::without_large_pages();
+    idle_memory::without_large_pages();
     let mut arguments = match arguments::Arguments::try_parse() {
         Ok(arguments) => arguments,
         Err(error) => {
@@ -93,7 +94,7 @@ fn main() -> ExitCode {
         log.start(std::io::stderr());
     }
     let mut builder = tokio::runtime::Builder::new_multi_thread();
-    let runtime = match blocking_threads::runtime(builder.on_thread_park(allocator::before_sleep).enable_all()) {
+    let runtime = match blocking_threads::runtime(builder.on_thread_park(idle_memory::before_sleep).enable_all()) {
         Ok(runtime) => runtime,
         Err(error) => {
             eprintln!("piecework: cannot start the async runtime: {error}");

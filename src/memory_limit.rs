@@ -18,6 +18,8 @@ use tokio::time::Instant;
 pub const MEMORY_PARTS: usize = 2;
 /// How long a look at what the process holds is good.
 pub const MEMORY_LOOK_INTERVAL: Duration = Duration::from_millis(20);
+/// How often a server whose memory is full gives back what is free in it.
+pub const FULL_TRIM_INTERVAL: Duration = Duration::from_secs(1);
 
 /// `given`: in bytes. None: nobody says how much there is.
 pub fn of(given: Option<usize>) -> Option<MemoryLimit> {
@@ -26,9 +28,23 @@ pub fn of(given: Option<usize>) -> Option<MemoryLimit> {
     let held = move || {
         let mut last = last.lock().unwrap_or_else(PoisonError::into_inner);
         last.take_if(|(at, _)| at.elapsed() >= MEMORY_LOOK_INTERVAL);
-        last.get_or_insert_with(|| (Instant::now(), held(&read(Path::new("/proc/self/status"))))).1
+        let held = last.get_or_insert_with(|| (Instant::now(), held(&read(Path::new("/proc/self/status"))))).1;
+        if held >= bytes {
+            trim_now_and_then();
+        }
+        held
     };
     Some(MemoryLimit { bytes, held: Box::new(held) })
+}
+
+/// Those who are refused ask again, so the server may never be idle, and what they have deleted would count for ever.
+fn trim_now_and_then() {
+    static LAST: Mutex<Option<Instant>> = Mutex::new(None);
+    let mut last = LAST.lock().unwrap_or_else(PoisonError::into_inner);
+    if last.is_none_or(|at| at.elapsed() >= FULL_TRIM_INTERVAL) {
+        *last = Some(Instant::now());
+        drop(tokio::task::spawn_blocking(crate::allocator::trim));
+    }
 }
 
 fn read(path: &Path) -> String {

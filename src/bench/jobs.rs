@@ -19,7 +19,7 @@ use super::{
     fleet::{Fleet, IMAGE},
     report::{Figure, resident_mebibytes},
 };
-use crate::allocator::processor_time;
+use crate::idle_memory::processor_time;
 
 pub fn job(name: &str, completions: i32, parallelism: i32, mode: &str) -> anyhow::Result<Job> {
     Ok(serde_json::from_value(json!({
