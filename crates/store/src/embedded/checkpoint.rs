@@ -4,6 +4,7 @@
 //! room behind the log's end.
 //! Never: blocks a commit; the passive checkpoint takes no lock that writers need.
 
+use std::fs::File;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -14,7 +15,7 @@ use rusqlite::Connection;
 
 use super::database::{PAGE_BYTES, connect};
 use super::log_room::LogRoom;
-use super::options::WAL_LIMIT_BYTES;
+use super::options::{CHECKPOINTS_IN_A_ROW, WAL_RESTART_BYTES};
 use crate::error::Error;
 
 /// The committer's end. Dropping it ends the thread.
@@ -26,37 +27,59 @@ pub(super) struct Checkpoints {
 }
 
 pub(super) fn start(file: &Path, synced: bool, room: Option<LogRoom>) -> Result<Checkpoints, Error> {
-    let connection = connect(file, synced)?;
+    let copier = Copier::open(file, synced, room)?;
     // One nudge may wait: what it asks for covers all that came later.
     let (nudges, inbox) = sync_channel(1);
     let log_too_long = Arc::new(AtomicBool::new(false));
     let flag = Arc::clone(&log_too_long);
     let thread = std::thread::Builder::new()
         .name("store-checkpoint".into())
-        .spawn(move || run(&connection, &inbox, &flag, room.as_ref()))
+        .spawn(move || copier.run(&inbox, &flag))
         .map_err(|cause| Error::backend("start the checkpoint thread", cause))?;
     Ok(Checkpoints { nudges: Some(nudges), log_too_long, thread: Some(thread) })
 }
 
-fn run(connection: &Connection, inbox: &Receiver<()>, log_too_long: &AtomicBool, room: Option<&LogRoom>) {
-    // A file that an older version made keeps its own.
-    let page_bytes = connection.pragma_query_value(None, "page_size", |row| row.get::<_, i64>(0)).unwrap_or(PAGE_BYTES as i64);
-    while inbox.recv().is_ok() {
-        let frames = connection.query_row("PRAGMA wal_checkpoint(PASSIVE)", [], |row| Ok((row.get::<_, i64>(1)?, row.get::<_, i64>(2)?)));
-        match frames {
-            Ok((in_log, copied)) => {
-                let limit = WAL_LIMIT_BYTES as i64 / page_bytes.max(1);
-                if in_log > limit {
-                    log_too_long.store(true, Ordering::Release);
-                }
-                if let (Some(room), Ok(end)) = (room, u64::try_from(in_log.saturating_mul(page_bytes))) {
-                    room.follow(end);
-                }
-                tracing::debug!(in_log, copied, "checkpoint");
+/// The thread's end.
+struct Copier {
+    connection: Connection,
+    /// Where it is synced. Closed after the connections that write: the process loses its locks on a file with any descriptor of it.
+    database: Option<File>,
+    page_bytes: u64,
+    room: Option<LogRoom>,
+}
+
+impl Copier {
+    fn open(file: &Path, synced: bool, room: Option<LogRoom>) -> Result<Self, Error> {
+        let connection = connect(file, synced)?;
+        let database =
+            synced.then(|| File::open(file)).transpose().map_err(|cause| Error::backend("open the database to sync it", cause))?;
+        // A file that an older version made keeps its own.
+        let page_bytes = connection.pragma_query_value(None, "page_size", |row| row.get(0)).map_or(PAGE_BYTES as u64, i64::cast_unsigned);
+        Ok(Copier { connection, database, page_bytes, room })
+    }
+
+    fn run(self, inbox: &Receiver<()>, log_too_long: &AtomicBool) {
+        // After a fault the log only grows; the next nudge tries again.
+        let copy = || self.copy().inspect_err(|error| tracing::warn!(%error, "checkpoint failed"));
+        while inbox.recv().is_ok() {
+            if (0..CHECKPOINTS_IN_A_ROW).all(|_| copy().is_ok_and(|log_bytes| log_bytes > WAL_RESTART_BYTES)) {
+                log_too_long.store(true, Ordering::Release);
             }
-            // The log only grows meanwhile; the next nudge tries again.
-            Err(cause) => tracing::warn!(%cause, "checkpoint failed"),
         }
+    }
+
+    /// Out: the bytes of the log.
+    fn copy(&self) -> Result<u64, Error> {
+        let frames = self.connection.query_row("PRAGMA wal_checkpoint(PASSIVE)", [], |row| row.get::<_, i64>(1));
+        // Negative: the committer is restarting it.
+        let frames = u64::try_from(frames.map_err(|cause| Error::backend("copy the write-ahead log", cause))?).unwrap_or(0);
+        let log_bytes = frames.saturating_mul(self.page_bytes);
+        if let Some(room) = &self.room {
+            room.follow(log_bytes);
+        }
+        // SQLite syncs only after a checkpoint that no commit has overtaken. In a busy time that is the restart, which all writes wait for.
+        self.database.iter().try_for_each(File::sync_data).map_err(|cause| Error::backend("sync the database", cause))?;
+        Ok(log_bytes)
     }
 }
 
@@ -82,6 +105,27 @@ impl Drop for Checkpoints {
             && thread.join().is_err()
         {
             tracing::error!("the store's checkpoint thread panicked");
+        }
+    }
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn any_log_is_copied_and_only_a_long_one_is_to_be_restarted() {
+        for (bytes, too_long) in [(WAL_RESTART_BYTES / 2, false), (WAL_RESTART_BYTES, true)] {
+            let directory = tempfile::tempdir().unwrap();
+            let file = directory.path().join("store.db");
+            let writer = connect(&file, false).unwrap();
+            writer.execute_batch(&format!("CREATE TABLE filling (bytes BLOB); INSERT INTO filling VALUES (zeroblob({bytes}))")).unwrap();
+            let mut checkpoints = start(&file, true, None).unwrap();
+            checkpoints.nudge();
+            checkpoints.nudges = None;
+            checkpoints.thread.take().unwrap().join().unwrap();
+            assert_eq!((file.metadata().unwrap().len() > bytes, checkpoints.take_log_too_long()), (true, too_long), "{bytes}");
         }
     }
 }

@@ -65,6 +65,7 @@ type Outcomes = Vec<(Reply<Committed>, Result<Committed, Error>)>;
 pub(super) struct Committer {
     database: Database,
     memory: SharedMemory,
+    /// Dropped after the database.
     checkpoints: Checkpoints,
     options: EmbeddedOptions,
     group_sizes: Arc<GroupSizes>,

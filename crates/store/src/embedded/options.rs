@@ -38,7 +38,12 @@ pub const RESIDENT_BYTES: usize = 8 << 20;
 pub const RESIDENT_AGE: Duration = Duration::from_secs(15);
 /// Estimated growth of the write-ahead log after which it is copied into the database, beside the commit path.
 pub const CHECKPOINT_BYTES: usize = 4 << 20;
-/// Size of the write-ahead log from which the committer itself restarts it between two groups.
+/// Size of the write-ahead log from which the committer itself restarts it between two groups. To write over a file costs less than to make
+/// it longer.
+pub const WAL_RESTART_BYTES: u64 = 8 << 20;
+/// Checkpoints before such a restart. Each copies what came during the one before, so little is left for the time in which writes wait.
+pub const CHECKPOINTS_IN_A_ROW: usize = 3;
+/// Bytes that the file of the write-ahead log keeps when that is restarted.
 pub const WAL_LIMIT_BYTES: usize = 64 << 20;
 /// Bytes of the disk that the write-ahead log has before it needs them: so much can still be written when something else has filled it.
 pub const WAL_ROOM_BYTES: u64 = 16 << 20;
