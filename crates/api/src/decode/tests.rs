@@ -83,6 +83,8 @@ fn wrong_types_name_their_path() {
         ),
         (r#"{"spec":{"template":{"spec":{"containers":[1]}}}}"#, "PodSpec.spec.template.spec.containers of type v1.Container"),
         (r#"{"metadata":{"creationTimestamp":"yesterday"}}"#, "metadata.creationTimestamp: parsing time \"yesterday\""),
+        (r#"{"metadata":{"creationTimestamp":"2023-02-29T00:00:00Z"}}"#, "metadata.creationTimestamp: parsing time"),
+        (r#"{"metadata":{"creationTimestamp":"2024-04-31T00:00:00Z"}}"#, "metadata.creationTimestamp: parsing time"),
         (r#"{"metadata":{"creationTimestamp":"2024-13-01T00:00:00Z"}}"#, "metadata.creationTimestamp: parsing time"),
         (r#"{"metadata":{"creationTimestamp":"2024-01-01 00:00:00Z"}}"#, "metadata.creationTimestamp: parsing time"),
         (

@@ -61,7 +61,10 @@ fn metadata_on_create() {
     ];
     let kind = by_kind("v1", "ConfigMap").unwrap();
     for (pointer, value, expected) in rows {
-        assert_errors(texts(create(kind, &with(config_map(), &[(pointer, value)]))), &expected, pointer);
+        let object = with(config_map(), &[(pointer, value)]);
+        let (created, updated) = (texts(create(kind, &object)), texts(update(kind, &object, &config_map())));
+        assert!(created.iter().all(|error| updated.contains(error)), "an update gets past a rule of {pointer}: {updated:?}");
+        assert_errors(created, &expected, pointer);
     }
     let namespace = by_kind("v1", "Namespace").unwrap();
     let object = prepared("v1", "Namespace", json!({"metadata": {"name": "a.b", "namespace": "x", "uid": "U"}}));
