@@ -39,6 +39,8 @@ pub fn remove_tree(path: &Path) -> io::Result<()> {
         Err(Errno::ENOTDIR | Errno::ELOOP) => {
             return unlink(&above, &name, UnlinkatFlags::NoRemoveDir).map_err(|error| failure(&above, &name, error));
         }
+        // The usual answer to who only makes sure, and to look up the name would cost more than all else.
+        Err(Errno::ENOENT) => return Err(Errno::ENOENT.into()),
         opened => opened.map_err(|error| failure(&above, &name, error))?,
     };
     let mut removal = Removal { top: &top, names: 0, moved: false, failure: None };

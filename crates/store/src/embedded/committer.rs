@@ -306,6 +306,10 @@ impl Committer {
     }
 
     fn write_group(&mut self, changes: &[Recorded], delete: bool, reserved: Option<Revision>) -> Result<(), Error> {
+        if delete {
+            // So each page is read and written once: they are more than SQLite's cache holds.
+            self.needless_rows.sort_unstable();
+        }
         let all = || self.unsynced.iter().chain(changes);
         let group = Group {
             changes: all().collect(),
