@@ -65,8 +65,8 @@ pub fn before_sleep() {
     LAST.set(Some(Look { at, used, idle_since }));
 }
 
-/// For the beginning of the process. Pages of 2 MiB make an idle server, which uses a little of each, twice as large, and a busy one no
-/// faster.
+/// For the beginning of the process. Pages of 2 MiB make an idle server, which uses a little of each, twice as large. A busy one would
+/// be about a tenth faster with them, but keep more afterwards (docs/performance.md).
 pub fn without_large_pages() {
     // Where the kernel has none, nothing changes.
     let _ = nix::sys::prctl::set_thp_disable(true);
