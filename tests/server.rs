@@ -13,6 +13,7 @@ use std::{
 };
 
 use fixture::{Kubectl, PIECEWORK, Server, import_busybox, job, newest_kubectl, sharing, text};
+use piecework_runtime::linux::checksummed;
 
 /// Runs a server that must refuse to start; returns its one line.
 fn refusal(arguments: &[&str], uid: Option<u32>) -> String {
@@ -327,9 +328,10 @@ fn reboot(server: &mut Server) {
     let boot = fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap();
     for entry in fs::read_dir(runtime.join("intents")).unwrap() {
         let path = entry.unwrap().path();
-        let record = fs::read_to_string(&path).unwrap();
-        assert!(record.is_empty() || record.contains(boot.trim()));
-        fs::write(&path, record.replace(boot.trim(), "a-boot-that-is-over")).unwrap();
+        let content = fs::read(&path).unwrap();
+        let Some(record) = checksummed::whole(&content).map(String::from_utf8_lossy) else { continue };
+        assert!(record.contains(boot.trim()));
+        fs::write(&path, checksummed::wrap(record.replace(boot.trim(), "a-boot-that-is-over").into())).unwrap();
     }
 }
 

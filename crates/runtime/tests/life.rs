@@ -327,13 +327,7 @@ async fn earlier_runs_leave_no_root_and_in_the_end_nothing() {
     let list = node.runtime.list().await.unwrap();
     let known = &list[0].containers;
     assert!(known.len() < 20 && ["p-c-18", "p-c-19"].iter().all(|id| known.contains_key(*id)), "{:?}", known.keys());
-    assert_eq!(
-        fs::read_dir(node.root.join("runtime/intents"))
-            .unwrap()
-            .filter(|file| file.as_ref().unwrap().metadata().unwrap().len() > 0)
-            .count(),
-        known.len()
-    );
+    assert_eq!(node.intents().len(), known.len());
     // Another agent on the same root: what has ended needs none any more.
     let again = Node { root: node.root.clone(), runtime: LinuxRuntime::open(options(&node.root)).unwrap() };
     assert_eq!(roots(&again), 0);

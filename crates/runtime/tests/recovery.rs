@@ -17,7 +17,7 @@ use std::{
 use nix::mount::{MsFlags, mount, umount};
 use piecework_runtime::{
     ContainerState, Error, Mount, Runtime,
-    linux::{LinuxRuntime, process::ProcessIdentity, records},
+    linux::{LinuxRuntime, checksummed, process::ProcessIdentity, records},
 };
 use support::{Node, container, needs_root, options, sandbox};
 
@@ -296,26 +296,33 @@ async fn what_may_have_run_before_a_reboot_is_lost_and_not_run_again() {
     assert_eq!(node.run(&spec).await.0.exit_code, 0);
     // What a reboot leaves: the durable intent of a boot that is over.
     let intents = root.join("runtime/intents");
-    let written = fs::read_dir(&intents).unwrap().flatten().filter(|file| file.metadata().is_ok_and(|file| file.len() > 0));
-    let names: Vec<_> = written.map(|file| file.file_name()).collect();
-    assert_eq!(names, ["p-second-0.json"], "the first one was forgotten with its sandbox");
-    let text = fs::read_to_string(intents.join("p-second-0.json")).unwrap();
+    let [(id, text)] = &node.intents()[..] else { panic!("the first one was not forgotten with its sandbox") };
+    assert_eq!(id, "p-second-0");
     let boot = fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap();
     drop(node.runtime.clone());
     node.runtime.remove_sandbox("p").await.unwrap();
     node.runtime.close_empty().await.unwrap();
-    fs::write(intents.join("p-second-0.json"), text.replace(boot.trim(), "another")).unwrap();
-    fs::write(intents.join("torn.json"), &text[..text.len() / 2]).unwrap();
-    // A file that was to serve again, whose new name reached the disk before it was empty.
-    fs::write(intents.join("p-third-0.json"), text.replace(boot.trim(), "another").replace("p-second-0", "p-gone-0")).unwrap();
+    let of = |id: &str| text.replace(boot.trim(), "another").replace("p-second-0", id).into_bytes();
+    let files = [
+        ("1", checksummed::wrap(of("p-second-0"))),
+        ("twice", checksummed::wrap(of("p-second-0"))),
+        ("torn", [&of("p-mingle-0"), &checksummed::wrap(of("p-second-0"))[of("p-second-0").len()..]].concat()),
+        ("blank", vec![b' '; 4096]),
+        // Of an earlier version. The second was to serve again, and its new name reached the disk before it was empty.
+        ("p-older-0.json", of("p-older-0")),
+        ("p-third-0.json", of("p-gone-0")),
+    ];
+    files.iter().for_each(|(name, content)| fs::write(intents.join(name), content).unwrap());
     let node = reopen(&root).await;
     let list = node.runtime.list().await.unwrap();
-    assert_eq!(Vec::from_iter(list[0].containers.keys()), ["p-second-0"]);
+    assert_eq!(Vec::from_iter(list[0].containers.keys()), ["p-older-0", "p-second-0"]);
     assert!(support::exited(&list[0].containers["p-second-0"]).lost, "{list:?}");
     node.sandbox("p", true).await;
     assert!(support::exited(&node.runtime.start_container(&spec).await.unwrap()).lost);
     assert_eq!(fs::read_to_string(root.join("volume/runs")).unwrap(), "ran\nran\n");
-    assert!(!intents.join("torn.json").exists());
+    assert_eq!(fs::read_dir(&intents).unwrap().count(), 2);
+    assert_eq!(node.run(&node.container("p", "new", &["true"])).await.0.exit_code, 0);
+    assert_eq!(Vec::from_iter(node.intents().into_iter().map(|(id, _)| id)), ["p-new-0", "p-second-0"], "it has a file of its own");
     node.finish(&["p"]).await;
 }
 
@@ -425,9 +432,27 @@ async fn what_could_not_be_cleared_is_tried_again_and_spares_its_namesake() {
         node.runtime.close_empty().await.unwrap();
     }
     assert!(cleared());
-    assert!(node.root.join("runtime/intents/p-c-0.json").exists(), "after a reboot it would run again");
+    assert!(node.intents().iter().any(|(id, _)| id == "p-c-0"), "after a reboot it would run again");
     assert_eq!(node.run(&node.container("p", "late", &["true"])).await.0.exit_code, 0);
     node.finish(&["p"]).await;
+}
+
+#[tokio::test]
+async fn the_file_of_an_intent_is_blank_until_it_serves_again() {
+    needs_root!();
+    let node = Node::new("blank");
+    // Spares go with the last sandbox.
+    node.sandbox("other", true).await;
+    let file = node.root.join("runtime/intents/1");
+    for (padding, stays) in [(0, true), (6000, true), (0, true), (20_000, false)] {
+        node.sandbox("p", true).await;
+        assert_eq!(node.run(&node.container("p", "c", &["true", &"x".repeat(padding)])).await.0.exit_code, 0);
+        assert!(checksummed::whole(&fs::read(&file).unwrap()).is_some_and(|intent| intent.len() > padding));
+        node.runtime.remove_sandbox("p").await.unwrap();
+        node.runtime.close_empty().await.unwrap();
+        assert_eq!(fs::read_to_string(&file).ok().as_deref().map(str::trim), stays.then_some(""), "{padding}");
+    }
+    node.finish(&["other"]).await;
 }
 
 #[tokio::test]

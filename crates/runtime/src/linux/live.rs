@@ -32,7 +32,7 @@ pub fn open(directories: &Directories, intents: &IntentFiles) -> Result<(), Erro
     for directory in [directories.live(), directories.intents(), directories.roots()] {
         fs::create_dir_all(&directory).context(|| format!("make {}", directory.display()))?;
     }
-    for intent in intents.lost()? {
+    for intent in intents.adopt()? {
         mount_once(directories)?;
         restore(directories, &intent)?;
     }

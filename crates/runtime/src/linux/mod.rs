@@ -9,6 +9,7 @@ pub mod cgroup;
 mod cgroup_shared;
 pub mod cgroup_tree;
 mod cgroup_unified;
+pub mod checksummed;
 pub mod cni;
 mod containers;
 pub(crate) mod device_filter;

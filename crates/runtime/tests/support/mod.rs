@@ -15,9 +15,10 @@ use std::{
 use piecework_runtime::{
     ContainerSpec, ContainerState, ContainerStatus, Exit, Runtime, SandboxSpec,
     linux::{
-        LinuxOptions, LinuxRuntime,
+        LinuxOptions, LinuxRuntime, checksummed,
         cni::Places,
         process::{pidfd_open, wait_ended},
+        records::Intent,
     },
 };
 
@@ -119,6 +120,15 @@ impl Node {
     pub fn log(&self, spec: &ContainerSpec) -> String {
         let text = fs::read_to_string(&spec.log_path).unwrap_or_default();
         text.lines().map(|line| format!("{}\n", line.splitn(4, ' ').nth(3).unwrap_or(""))).collect()
+    }
+
+    /// What the disk says may have run: the container's id and the intent's text, sorted.
+    pub fn intents(&self) -> Vec<(String, String)> {
+        let contents = fs::read_dir(self.root.join("runtime/intents")).unwrap().map(|file| fs::read(file.unwrap().path()).unwrap());
+        let texts = contents.filter_map(|content| Some(String::from_utf8(checksummed::whole(&content)?.to_vec()).unwrap()));
+        let mut intents = Vec::from_iter(texts.map(|text| (serde_json::from_str::<Intent>(&text).unwrap().spec.id, text)));
+        intents.sort();
+        intents
     }
 
     /// Removes the sandboxes and checks that the machine is as before.
