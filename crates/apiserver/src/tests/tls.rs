@@ -107,3 +107,24 @@ async fn a_certificate_ends_also_on_an_open_connection() {
         response.into_body().collect().await.unwrap();
     }
 }
+
+/// A client without `TCP_NODELAY` sends its first request only then.
+#[tokio::test]
+async fn the_end_of_a_handshake_is_acknowledged_at_once() {
+    let server = server().await;
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = listener.local_addr().unwrap();
+    let (_stop, shutdown) = watch::channel(false);
+    let (api, tls) = (server.api.clone(), server.pki.server_config(&[]).unwrap());
+    tokio::spawn(async move { api.serve(listener, tls, shutdown).await });
+    let connector = tokio_rustls::TlsConnector::from(Arc::new(anonymous(&server.pki)));
+    let connect = async || connector.connect(address.ip().into(), TcpStream::connect(address).await.unwrap()).await.unwrap();
+    let first = connect().await;
+    // The server has one thread: when it has answered the next client, it is done with this one.
+    connect().await;
+
+    let ends = format!(":{:04X} 0100007F:{:04X} ", first.get_ref().0.local_addr().unwrap().port(), address.port());
+    let sockets = std::fs::read_to_string("/proc/net/tcp").unwrap();
+    // proc_net_tcp: the state, then the bytes that are not acknowledged.
+    assert_eq!(sockets.split_once(&ends).unwrap().1.split(':').next(), Some("01 00000000"));
+}
