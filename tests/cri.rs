@@ -174,6 +174,13 @@ spec:
     k.wait("condition=complete", "job/all");
     assert_eq!(k.ok(&["logs", "job/all"]), "blue\nblue\nbegun\n1\n1000\nSeccomp:\t2\n67108864\n");
 
+    // A full log is rotated, and read as one. The container looks at its own files.
+    let much = "seq 300000; until [ -e /logs/*much*/*/0.log.1 ] && [ -s /logs/*much*/*/0.log ]; do echo more; usleep 100000; done";
+    k.apply(&fixture::sharing(&data.join("node/logs"), "/logs", &job("much", "", "Never", much)).replace("busybox", "busybox:test"));
+    k.wait("condition=complete", "job/much");
+    let log = k.ok(&["logs", "job/much"]);
+    assert!(log.lines().take_while(|line| *line != "more").eq((1..=300_000).map(|number| number.to_string())));
+
     // Exit codes, termination messages, programs that are not there, retries.
     k.apply(&job("fails", "  backoffLimit: 1\n", "Never", "echo why > /dev/termination-log; exit 3").replace("busybox", "busybox:test"));
     k.wait("condition=failed", "job/fails");

@@ -1,14 +1,14 @@
-//! The files of one log, oldest first: `0.log.1`, `0.log.2`, …, and `0.log`, which is being written. The shim gives a full file the next
-//! number and never writes to it again.
+//! The files of one log, oldest first: `0.log.1`, `0.log.2`, …, and `0.log`, which is being written. Once something is in a file, nothing
+//! more is written to those before it.
 //!
 //! In: the path of the file that is being written. Out: open files. Never: a file twice (between two steps of a rotation it has both
 //! names), or a gap because of a rotation while the names are read.
 
-use std::ffi::OsStr;
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::MetadataExt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
+use piecework_runtime::log_rotation::{self, numbered};
 use tokio::fs::File;
 
 /// Tries to see the files while they are being rotated.
@@ -20,13 +20,15 @@ pub struct Part {
     pub file: File,
     /// What it is called for as long as it is open.
     pub inode: u64,
+    /// The one in its name, or the one that it will get. From 1.
+    pub number: u64,
 }
 
 impl Part {
-    async fn open(path: &Path) -> io::Result<Self> {
+    async fn open(path: &Path, number: u64) -> io::Result<Self> {
         let file = File::open(path).await?;
         let inode = file.metadata().await?.ino();
-        Ok(Part { file, inode })
+        Ok(Part { file, inode, number })
     }
 }
 
@@ -36,16 +38,19 @@ pub async fn all(path: &Path) -> io::Result<Vec<Part>> {
         let numbers = rotated(path).await?;
         let mut parts = Vec::new();
         for number in &numbers {
-            match Part::open(&numbered(path, *number)).await {
+            match Part::open(&numbered(path, *number), *number).await {
                 Ok(part) => parts.push(part),
                 // Too old by now.
                 Err(error) if error.kind() == ErrorKind::NotFound => {}
                 Err(error) => return Err(error),
             }
         }
-        let current = Part::open(path).await?;
-        parts.retain(|part| part.inode != current.inode);
-        parts.push(current);
+        let current = Part::open(path, numbers.last().map_or(1, |last| last.saturating_add(1))).await?;
+        // Another runtime goes on in the full file until it was told of the new one.
+        if parts.is_empty() || current.file.metadata().await?.len() > 0 {
+            parts.push(current);
+        }
+        parts.dedup_by_key(|part| part.inode);
         // A rotation in between would be a gap.
         if rotated(path).await?.last() <= numbers.last() {
             return Ok(parts);
@@ -72,22 +77,6 @@ pub async fn after(path: &Path, inode: u64) -> io::Result<Vec<Part>> {
 }
 
 async fn rotated(path: &Path) -> io::Result<Vec<u64>> {
-    let mut numbers = Vec::new();
-    let mut entries = tokio::fs::read_dir(path.parent().unwrap_or(Path::new("."))).await?;
-    while let Some(entry) = entries.next_entry().await? {
-        numbers.extend(number(path, &entry.file_name()));
-    }
-    numbers.sort_unstable();
-    Ok(numbers)
-}
-
-fn number(path: &Path, name: &OsStr) -> Option<u64> {
-    let own = path.file_name()?.to_str()?;
-    name.to_str()?.strip_prefix(own)?.strip_prefix('.')?.parse().ok()
-}
-
-fn numbered(path: &Path, number: u64) -> PathBuf {
-    let mut name = path.as_os_str().to_owned();
-    name.push(format!(".{number}"));
-    PathBuf::from(name)
+    let path = path.to_owned();
+    tokio::task::spawn_blocking(move || log_rotation::rotated(&path)).await?
 }

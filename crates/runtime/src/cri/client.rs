@@ -14,6 +14,7 @@ use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Request, Status};
 use tonic_prost::ProstCodec;
 
+use super::wire;
 use crate::Error;
 
 /// Largest answer, in bytes: the output of a program in a container may have twice 16 MiB.
@@ -52,6 +53,13 @@ impl Client {
         A: Message + Default + 'static,
     {
         self.call("RuntimeService", call, request).await
+    }
+
+    /// `id`: the runtime's own.
+    pub async fn container_status(&self, id: &str) -> Result<wire::ContainerStatus, Error> {
+        let request = wire::ContainerStatusRequest { container_id: id.to_owned(), verbose: false };
+        let answer: wire::ContainerStatusResponse = self.runtime("ContainerStatus", request).await?;
+        answer.status.ok_or_else(|| Error::NotFound(id.to_owned()))
     }
 
     pub async fn images<Q, A>(&self, call: &'static str, request: Q) -> Result<A, Error>

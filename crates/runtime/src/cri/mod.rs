@@ -11,6 +11,7 @@ mod client;
 mod config;
 mod files;
 pub mod images;
+mod logs;
 mod readiness;
 mod relist;
 mod services;
@@ -131,9 +132,7 @@ impl CriRuntime {
     }
 
     async fn status_of(&self, own: &str, sandbox: &str) -> Result<ContainerStatus, Error> {
-        let request = wire::ContainerStatusRequest { container_id: own.to_owned(), verbose: false };
-        let answer: wire::ContainerStatusResponse = self.client.runtime("ContainerStatus", request).await?;
-        let status = answer.status.ok_or_else(|| Error::NotFound(own.to_owned()))?;
+        let status = self.client.container_status(own).await?;
         let id = status.labels.get(config::ID).cloned().unwrap_or_default();
         let metadata = status.metadata.clone().unwrap_or_default();
         let state = match status.state {

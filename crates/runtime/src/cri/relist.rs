@@ -1,13 +1,13 @@
 //! Which containers still run, asked for now and then: containerd 1.6 has no events in this interface, so this is what the kubelet's PLEG
 //! does.
 //!
-//! In: `ListContainers`. Out: a list that waiters share. Never: asks while nobody waits.
+//! In: `ListContainers`. Out: a list that waiters share, and by which logs are rotated. Never: asks while nobody waits.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use tokio::sync::watch;
 
-use super::{client::Client, config, wire};
+use super::{client::Client, config, logs, wire};
 
 /// How often containers are listed while somebody waits for one (the kubelet's period).
 pub const RELIST_PERIOD: Duration = Duration::from_secs(1);
@@ -18,6 +18,8 @@ pub type States = BTreeMap<String, i32>;
 /// Starts the listing; it ends when the last receiver's runtime is gone.
 pub fn start(client: Client, root: String) -> watch::Receiver<Option<Arc<States>>> {
     let (sender, receiver) = watch::channel(None);
+    let of_logs = watch::Sender::default();
+    tokio::spawn(logs::rotate_all(client.clone(), of_logs.subscribe()));
     tokio::spawn(async move {
         loop {
             tokio::time::sleep(RELIST_PERIOD).await;
@@ -29,8 +31,9 @@ pub fn start(client: Client, root: String) -> watch::Receiver<Option<Arc<States>
             }
             match list(&client, &root).await {
                 Ok(containers) => {
-                    let states = containers.into_iter().map(|container| (container.id, container.state)).collect();
-                    sender.send_replace(Some(Arc::new(states)));
+                    let states = Arc::new(containers.into_iter().map(|container| (container.id, container.state)).collect());
+                    sender.send_replace(Some(Arc::clone(&states)));
+                    of_logs.send_replace(states);
                 }
                 Err(error) => tracing::warn!(%error, "containers could not be listed"),
             }

@@ -430,6 +430,8 @@ pub struct ContainerStatus {
     pub labels: Pairs,
     #[prost(btree_map = "string, string", tag = "13")]
     pub annotations: Pairs,
+    #[prost(string, tag = "15")]
+    pub log_path: String,
 }
 
 #[derive(Clone, PartialEq, Message)]

@@ -1,26 +1,21 @@
 //! The CRI log format: `TIME STREAM F|P LINE`, as the kubelet and `kubectl logs` read it.
 //!
-//! In: bytes as the container wrote them. Out: one record per line, in the order read; long lines in parts marked `P`. A full file gets the
-//! next number as `NAME.N` and another one takes its place; the oldest go.
-//! Never: holds back a whole line, changes a byte of it, or loses an unfinished last one; a record in two files; a moment without the file
-//! `NAME`.
+//! In: bytes as the container wrote them. Out: one record per line, in the order read; long lines in parts marked `P`.
+//! Never: holds back a whole line, changes a byte of it, or loses an unfinished last one; a record in two files.
 
 use std::{
-    fs::{self, File, OpenOptions},
+    fs::{File, OpenOptions},
     io::{self, Write},
     os::unix::fs::OpenOptionsExt,
     path::{Path, PathBuf},
 };
 
-use jiff::{SignedDuration, Timestamp};
+use jiff::{SignedDuration, Timestamp, fmt::temporal::DateTimePrinter};
+
+use crate::log_rotation::{MAX_FILE_BYTES, rotate};
 
 /// A line above this many bytes is cut into partial records (16 KiB, as the CRI implementations do).
 pub const MAX_RECORD_BYTES: usize = 16 * 1024;
-
-/// Bytes of one file before the next begins (the kubelet's containerLogMaxSize).
-pub const MAX_FILE_BYTES: u64 = 10 << 20;
-/// Files of one log, with the one that is being written (the kubelet's containerLogMaxFiles).
-pub const MAX_FILES: usize = 5;
 
 /// The log file of one container.
 pub struct LogFile {
@@ -36,6 +31,8 @@ pub struct LogFile {
     last: Timestamp,
 }
 
+/// RFC 3339 with all nine digits.
+static TIME: DateTimePrinter = DateTimePrinter::new().precision(Some(9));
 /// Further back than this, the clock was set.
 const CLOCK_SET: SignedDuration = SignedDuration::from_secs(1);
 
@@ -59,10 +56,13 @@ impl LogFile {
         }
         let after = self.size + self.buffer.len() as u64;
         if self.size > 0 && after > self.max_bytes && after > self.not_before {
-            // Better one file that is too long than output that is lost.
-            if let Err(error) = self.rotate() {
-                self.not_before = after + self.max_bytes / 10;
-                super::tell(format_args!("shim: rotate the log: {error}"));
+            match rotate(&self.path) {
+                Ok(file) => (self.file, self.size, self.not_before) = (file, 0, 0),
+                // Better one file that is too long than output that is lost.
+                Err(error) => {
+                    self.not_before = after + self.max_bytes / 10;
+                    super::tell(format_args!("shim: rotate the log: {error}"));
+                }
             }
         }
         let result = self.file.write_all(&self.buffer);
@@ -71,54 +71,16 @@ impl LogFile {
         result
     }
 
-    /// Readers find the file under its number before another one has its name, so they miss nothing (`node::logs::parts`).
-    fn rotate(&mut self) -> io::Result<()> {
-        let mut numbers = self.rotated()?;
-        let number = numbers.last().map_or(1, |last| last + 1);
-        let next = self.path.with_extension("log.next");
-        // What a rotation that failed has left.
-        let _ = fs::remove_file(&next);
-        let file = OpenOptions::new().append(true).create_new(true).mode(0o640).open(&next)?;
-        fs::hard_link(&self.path, self.numbered(number))?;
-        if let Err(error) = fs::rename(&next, &self.path) {
-            fs::remove_file(self.numbered(number))?;
-            return Err(error);
-        }
-        (self.file, self.size, self.not_before) = (file, 0, 0);
-        numbers.push(number);
-        let surplus = (numbers.len() + 1).saturating_sub(MAX_FILES);
-        for old in &numbers[..surplus] {
-            fs::remove_file(self.numbered(*old))?;
-        }
-        Ok(())
-    }
-
-    fn numbered(&self, number: u64) -> PathBuf {
-        let mut name = self.path.as_os_str().to_owned();
-        name.push(format!(".{number}"));
-        PathBuf::from(name)
-    }
-
-    /// Numbers of the files that are full, ascending.
-    fn rotated(&self) -> io::Result<Vec<u64>> {
-        let own = self.path.file_name().unwrap_or_default().to_string_lossy().into_owned();
-        let mut numbers = Vec::new();
-        for entry in fs::read_dir(self.path.parent().unwrap_or(Path::new(".")))? {
-            let name = entry?.file_name();
-            numbers.extend(name.to_str().and_then(|name| name.strip_prefix(&own)?.strip_prefix('.')?.parse::<u64>().ok()));
-        }
-        numbers.sort_unstable();
-        Ok(numbers)
-    }
-
     /// Lines that were read at once have times of their own all the same: there are readers who take those with equal times for parts of
     /// one.
     fn record(&mut self, now: Timestamp, stream: &str, complete: bool, line: &[u8]) {
         let after = self.last.checked_add(SignedDuration::from_nanos(1)).unwrap_or(now);
         self.last = if now < after && after.duration_since(now) < CLOCK_SET { after } else { now };
-        let tag = if complete { 'F' } else { 'P' };
         // Writing to a Vec cannot fail.
-        let _ = write!(self.buffer, "{} {stream} {tag} ", self.last.strftime("%Y-%m-%dT%H:%M:%S.%9fZ"));
+        let _ = TIME.print_timestamp(&self.last, &mut self.buffer);
+        for text in [" ", stream, if complete { " F " } else { " P " }] {
+            self.buffer.extend_from_slice(text.as_bytes());
+        }
         self.buffer.extend_from_slice(line);
         self.buffer.push(b'\n');
     }
@@ -174,6 +136,7 @@ impl Stream {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
+    use std::fs;
 
     fn written(chunks: &[&[u8]]) -> Vec<(char, usize)> {
         let directory = tempfile::tempdir().unwrap();

@@ -38,7 +38,12 @@ mod terminal;
 mod trees;
 mod user;
 
-use std::{ffi::OsString, io::Write, path::PathBuf};
+use std::{
+    ffi::OsString,
+    io::Write,
+    os::fd::{AsFd, AsRawFd},
+    path::PathBuf,
+};
 
 /// The first argument that makes the binary a shim.
 pub const COMMAND: &str = "shim";
@@ -80,7 +85,18 @@ fn without_large_pages() {
 /// A line on standard error. That is a file on the node's disk, which may be full, and `eprintln` would end the shim then, and the
 /// container.
 fn tell(line: std::fmt::Arguments<'_>) {
+    make_room(std::io::stderr());
     let _ = writeln!(std::io::stderr(), "{line}");
+}
+
+/// Bytes of the log that the spawner and all shims share, from which it begins anew.
+const OWN_LOG_BYTES: libc::off_t = 4 << 20;
+
+/// All have it open for appending, also shims of earlier servers, so it cannot be rotated.
+fn make_room(log: impl AsFd) {
+    if nix::sys::stat::fstat(log.as_fd().as_raw_fd()).is_ok_and(|file| file.st_size >= OWN_LOG_BYTES) {
+        let _ = nix::unistd::ftruncate(log, 0);
+    }
 }
 
 #[cfg(test)]
@@ -95,5 +111,16 @@ mod tests {
         assert_eq!(of(&["piecework", "shim"]), Some(2));
         assert_eq!(of(&["piecework", "shim", "container"]), Some(2));
         assert_eq!(of(&["piecework", "shim", "other", "/tmp"]), Some(2));
+    }
+
+    #[test]
+    fn only_a_full_log_begins_anew() -> std::io::Result<()> {
+        for (before, after) in [(OWN_LOG_BYTES - 1, OWN_LOG_BYTES - 1), (OWN_LOG_BYTES, 0)] {
+            let log = tempfile::tempfile()?;
+            nix::unistd::ftruncate(&log, before)?;
+            make_room(&log);
+            assert_eq!(nix::sys::stat::fstat(log.as_raw_fd())?.st_size, after);
+        }
+        Ok(())
     }
 }
