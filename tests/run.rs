@@ -7,7 +7,7 @@ use std::{
     fs,
     io::{BufRead, BufReader, Read},
     path::Path,
-    process::{Command, Output, Stdio},
+    process::{Child, Command, Output, Stdio},
 };
 
 use fixture::{PIECEWORK, import_busybox, job, sharing, text};
@@ -142,6 +142,42 @@ fn an_interrupt_deletes_the_job_and_exits_130(signal: Signal) {
     child.stderr.take().unwrap().read_to_string(&mut said).unwrap();
     assert_eq!(status.code(), Some(130), "{said}");
     assert!(Path::new(&marks.path().join("stopped")).exists(), "the container was not asked to stop: {said}");
+    place.nothing_is_left();
+}
+
+/// A run whose container has printed so many bytes, of which nobody has read any. Then the container does `after`.
+fn unread(place: &Place, bytes: u64, after: &str) -> Child {
+    let marks = tempfile::tempdir().unwrap();
+    let [begin, printed] = ["begin", "printed"].map(|name| marks.path().join(name));
+    assert!(Command::new("mkfifo").args([&begin, &printed]).status().unwrap().success());
+    // In steps: on a busy machine a development build is no match for the kernel's zeros.
+    let steps = format!("for step in $(seq {}); do head -c 1048576 /dev/zero; usleep 20000; done", bytes >> 20);
+    let manifest = sharing(
+        marks.path(),
+        "/marks",
+        &job("much", "", "Never", &format!("echo; cat /marks/begin; {steps}; echo > /marks/printed; {after}")),
+    );
+    let mut child = place.command(&manifest).stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap();
+    child.stdout.as_mut().unwrap().read_exact(&mut [0]).unwrap();
+    fs::write(begin, "").unwrap();
+    fs::read(printed).unwrap();
+    child
+}
+
+#[test]
+fn more_output_than_a_log_holds_waits_for_its_reader() {
+    let (place, bytes) = (Place::new(), 160 << 20);
+    let mut child = unread(&place, bytes, "true");
+    let read = std::io::copy(child.stdout.as_mut().unwrap(), &mut std::io::sink()).unwrap();
+    assert_eq!((child.wait().unwrap().code(), read), (Some(0), bytes));
+}
+
+#[test]
+fn a_run_whose_output_nobody_reads_can_be_interrupted() {
+    let place = Place::new();
+    let mut child = unread(&place, 16 << 20, "exec sleep 1000");
+    nix::sys::signal::kill(Pid::from_raw(child.id() as i32), Signal::SIGTERM).unwrap();
+    assert_eq!(child.wait().unwrap().code(), Some(130));
     place.nothing_is_left();
 }
 

@@ -8,6 +8,9 @@ use piecework_json::Value;
 /// With a container's name after it, the annotation that named its AppArmor profile before there was a field.
 pub const APP_ARMOR_OF_CONTAINER: &str = "container.apparmor.security.beta.kubernetes.io/";
 
+/// The line that stands for missing ones in a log that was asked for with `whole` (docs/compat.md).
+pub const LOG_GAP: &str = "piecework: here a part of this log was rotated away";
+
 /// One without a status has not begun.
 pub fn phase(pod: &Pod) -> &str {
     pod.status.as_ref().and_then(|status| status.phase.as_deref()).unwrap_or("Pending")

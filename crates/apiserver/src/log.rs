@@ -111,7 +111,7 @@ fn options(query: &Query, pod: &str) -> Outcome<LogOptions> {
         options.query.push(("sinceTime", text.to_owned()));
     }
     // Ours (docs/compat.md).
-    options.query.extend(query.text("attempt").map(|attempt| ("attempt", attempt.to_owned())));
+    options.query.extend(["attempt", "whole"].into_iter().filter_map(|name| Some((name, query.text(name)?.to_owned()))));
     match query.text("stream") {
         None | Some("All") => {}
         Some(stream @ ("Stdout" | "Stderr")) => {

@@ -18,7 +18,7 @@ pub const FIRST_POD_TIMEOUT: Duration = Duration::from_secs(20);
 pub const APPLY_ATTEMPTS: u32 = 5;
 /// Bytes of a manifest read from a file or from standard input.
 pub const MAX_MANIFEST_BYTES: u64 = 32 << 20;
-/// Log lines waiting to be printed by `run`; a full queue slows the readers, which lose only what is rotated away meanwhile.
+/// Log lines waiting to be printed by `run`; a full queue slows the readers.
 pub const LOG_QUEUE_LINES: usize = 1024;
 /// Log lines that `run` prints before it looks at changes of Jobs and Pods again.
 pub const LOG_LINES_PER_TURN: usize = 64;
@@ -40,3 +40,7 @@ pub const MAX_LOG_STREAMS: usize = 64;
 pub const DELETIONS_AT_ONCE: usize = 32;
 /// How long an interrupt waits for the answer to the creation of a Job.
 pub const INTERRUPTED_CREATION_TIMEOUT: Duration = Duration::from_secs(5);
+/// Bytes that wait for the reader of what `run` prints, before that takes no further lines.
+pub const UNPRINTED_BYTES: usize = 256 << 10;
+/// How long an interrupted `run` waits for its last lines to be read.
+pub const INTERRUPTED_OUTPUT_TIMEOUT: Duration = Duration::from_secs(2);

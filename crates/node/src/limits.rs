@@ -66,6 +66,8 @@ pub const FILES_PERIOD: Duration = Duration::from_secs(30);
 pub const LOG_PERIOD: Duration = Duration::from_secs(1);
 /// How long the end of a followed log waits for the Pod's status to say the same.
 pub const LOG_END_PATIENCE: Duration = Duration::from_secs(1);
+/// How long a container may outlive SIGKILL before an Event says so.
+pub const KILL_PATIENCE: Duration = Duration::from_secs(30);
 /// Earlier runs of a container whose logs are kept (`kubectl logs --previous` reads the newest of them).
 pub const LOGS_OF_EARLIER_RUNS: u32 = 1;
 /// How often the image store is looked at for images that nobody uses (the kubelet's period).
@@ -188,6 +190,10 @@ pub const NODE_RETRY_CAP: Duration = Duration::from_secs(5);
 pub const LOG_READ_BYTES: usize = 64 * 1024;
 /// Chunks of a log answer that wait for a slow reader before reading the file pauses.
 pub const LOG_CHUNKS_QUEUED: usize = 16;
+/// Rotated files of 10 MiB that a node keeps open for all followers together who want a whole log and are behind.
+pub const LOG_FILES_KEPT: usize = 100;
+/// Least time between two looks for such files. No shim fills all files of a log in it.
+pub const LOG_KEEP_PERIOD: Duration = Duration::from_millis(5);
 /// A rejoined log line is passed on in pieces when it gets longer than this, bytes.
 pub const LOG_LINE_BYTES: usize = 1024 * 1024;
 /// A client must finish its TLS handshake with the logs server within this time.

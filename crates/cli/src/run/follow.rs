@@ -109,6 +109,7 @@ impl Follower {
     pub async fn until_finished(&mut self, progress: &mut Progress) -> Result<(), Failure> {
         let mut lines = 0;
         while self.jobs.iter().any(|job| job.outcome.is_none()) {
+            progress.room().await?;
             // A container that prints without end must not hide what happens to the others.
             let due = lines >= LOG_LINES_PER_TURN;
             if due {
@@ -123,9 +124,10 @@ impl Follower {
                 // Lines first: they were printed before the change that ends the Job.
                 item = self.logs.next() => {
                     lines += 1;
-                    self.item(item, progress)?;
+                    self.item(item, progress);
                 }
                 change = self.changes.next() => self.changed(change, progress)?,
+                () = progress.failed() => {}
             }
         }
         Ok(())
@@ -143,7 +145,7 @@ impl Follower {
     }
 
     /// Prints one item of the logs.
-    pub fn item(&mut self, item: Item, progress: &Progress) -> Result<(), Failure> {
+    pub fn item(&mut self, item: Item, progress: &Progress) {
         match item {
             Item::Line { pod, container, text } => {
                 let prefix = if self.prefix { format!("[{pod}/{container}] ") } else { String::new() };
@@ -153,13 +155,10 @@ impl Follower {
                 let author = (pod, container);
                 let begin: &[u8] = if self.unended.take().is_some_and(|before| before != author) { b"\n" } else { b"" };
                 self.unended = goes_on.then_some(author);
-                progress.output(&[begin, prefix.as_bytes(), &text, end].concat())
+                progress.output([begin, prefix.as_bytes(), &text, end].concat());
             }
-            Item::Broken(message) => {
-                progress.note(&message);
-                Ok(())
-            }
-            Item::Ended => Ok(()),
+            Item::Broken(message) => progress.note(&message),
+            Item::Ended => {}
         }
     }
 
@@ -266,20 +265,21 @@ impl Follower {
         let deleted = self.jobs.iter().any(|job| matches!(job.outcome, Some(Outcome::Deleted)));
         let begun = tokio::time::Instant::now();
         while !self.logs.is_idle() {
+            progress.room().await?;
             let since = if deleted { begun } else { tokio::time::Instant::now() };
             match tokio::time::timeout_at(since + LOG_DRAIN_TIMEOUT, self.logs.next()).await {
-                Ok(item) => self.item(item, progress)?,
+                Ok(item) => self.item(item, progress),
                 Err(_) => {
                     progress.note(&format!("some logs did not end within {} s after their Job", LOG_DRAIN_TIMEOUT.as_secs()));
-                    return Ok(());
+                    break;
                 }
             }
         }
-        Ok(())
+        progress.flush().await
     }
 
     /// Says how it ended; the exit code.
-    pub fn report(&self, progress: &mut Progress) -> u8 {
+    pub fn report(&self, progress: &Progress) -> u8 {
         progress.finish();
         let mut code = COMPLETE;
         for (at, job) in self.jobs.iter().enumerate() {

@@ -38,17 +38,18 @@ pub async fn stop(
         // Containers say their last words while they end.
         let result = loop {
             let said = async {
-                match &mut follower {
-                    Some(logs) => logs.next_item().await,
-                    None => std::future::pending().await,
-                }
+                let Some(logs) = &mut follower else { return std::future::pending().await };
+                progress.room().await?;
+                let item = logs.next_item().await;
+                logs.item(item, progress);
+                Ok::<(), Failure>(())
             };
             tokio::select! {
                 biased;
                 result = removal.as_mut() => break result,
                 _ = interrupts.next() => end_now(context, jobs).await,
-                item = said => {
-                    if follower.as_mut().is_some_and(|logs| logs.item(item, progress).is_err()) {
+                printed = said => {
+                    if printed.is_err() {
                         // Nobody reads them; the removal goes on.
                         follower = None;
                     }

@@ -10,6 +10,7 @@ use crate::{
     server::{Server, with_query},
     verbs::logs::{Lines, log_path},
 };
+use piecework_api::pod::LOG_GAP;
 use serde_json::Value;
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -28,7 +29,7 @@ pub enum Item {
         container: String,
         text: Vec<u8>,
     },
-    /// A log that could not be read to its end.
+    /// A log that could not be read whole.
     Broken(String),
     Ended,
 }
@@ -89,7 +90,7 @@ impl Logs {
         self.running += 1;
         let options = LogsOptions { follow: !previous, previous, ..LogsOptions::default() };
         // The first restart comes at once, and may overtake this request.
-        let path = with_query(&log_path(namespace, pod, container, &options), &[("attempt", &attempt.to_string())]);
+        let path = with_query(&log_path(namespace, pod, container, &options), &[("attempt", &attempt.to_string()), ("whole", "true")]);
         let (server, sender, permits) = (self.server.clone(), self.sender.clone(), self.permits.clone());
         let (pod, container) = (pod.to_string(), container.to_string());
         self.readers.spawn(async move {
@@ -165,6 +166,14 @@ async fn read_from(
     let mut lines = Lines::open(server, path).await?;
     let mut number = 0;
     while let Some(text) = lines.next().await? {
+        if text == LOG_GAP.as_bytes() {
+            // Counting no longer tells which lines were sent.
+            let harm = if number < *sent { "missing or repeated" } else { "missing" };
+            *sent = number;
+            let note = format!("lines of pod/{pod}, container {container}, are {harm}: its log was rotated before they were read");
+            let _ = sender.send(Item::Broken(note)).await;
+            continue;
+        }
         number += 1;
         if number <= *sent {
             continue;

@@ -8,13 +8,14 @@ mod follow;
 mod interrupt;
 mod logs;
 mod outcome;
+mod printer;
 mod progress;
 mod submit;
 
-use crate::{Context, failure::Failure};
+use crate::{Context, failure::Failure, limits::INTERRUPTED_OUTPUT_TIMEOUT};
 use futures::{Stream, StreamExt, stream};
 use progress::Progress;
-use std::pin::pin;
+use std::pin::{Pin, pin};
 
 /// All Jobs completed.
 pub const COMPLETE: u8 = 0;
@@ -45,10 +46,24 @@ pub async fn run(client: kube::Client, request: Request, interrupts: impl Stream
 pub async fn run_in(context: &Context, request: Request, interrupts: impl Stream<Item = ()>) -> u8 {
     // The end of the stream is no interrupt.
     let mut interrupts = pin!(interrupts.chain(stream::pending()));
-    let mut progress = Progress::new(&context.terminal);
+    let Ok(mut progress) = Progress::start(&context.terminal).inspect_err(|failure| context.terminal.error(&failure.to_string())) else {
+        return FAILED;
+    };
+    let code = to_its_end(context, &request, interrupts.as_mut(), &mut progress).await;
+    progress.finish();
+    tokio::select! {
+        biased;
+        // A run that went well has flushed its output before.
+        _ = progress.flush() => code,
+        _ = interrupts.next() => INTERRUPTED,
+        () = tokio::time::sleep(INTERRUPTED_OUTPUT_TIMEOUT), if code == INTERRUPTED => code,
+    }
+}
+
+async fn to_its_end(context: &Context, request: &Request, mut interrupts: Pin<&mut impl Stream<Item = ()>>, progress: &mut Progress) -> u8 {
     let mut jobs = Vec::new();
-    match submit::submit(context, &request, &mut jobs, &progress, interrupts.next()).await.transpose() {
-        None => return interrupt::stop(context, &jobs, None, interrupts, &mut progress).await,
+    match submit::submit(context, request, &mut jobs, progress, interrupts.next()).await.transpose() {
+        None => return interrupt::stop(context, &jobs, None, interrupts, progress).await,
         Some(Ok(())) => {}
         Some(Err(refusal)) => {
             submit::withdraw(context, &jobs).await;
@@ -60,36 +75,36 @@ pub async fn run_in(context: &Context, request: Request, interrupts: impl Stream
     let followed = tokio::select! {
         biased;
         _ = interrupts.next() => None,
-        result = follower.until_finished(&mut progress) => Some(result),
+        result = follower.until_finished(progress) => Some(result),
     };
     match followed {
-        None => interrupt::stop(context, &jobs, Some(follower), interrupts, &mut progress).await,
+        None => interrupt::stop(context, &jobs, Some(follower), interrupts, progress).await,
         Some(Ok(())) => {
             let drained = tokio::select! {
                 biased;
                 _ = interrupts.next() => None,
-                result = follower.drain(&mut progress) => Some(result),
+                result = follower.drain(progress) => Some(result),
             };
             match drained {
                 None => {
-                    follower.report(&mut progress);
+                    follower.report(progress);
                     progress.note("interrupted before all logs were printed");
                     INTERRUPTED
                 }
-                Some(Err(failure)) if !matches!(failure, Failure::ClosedPipe) => broken(&mut progress, &failure),
-                Some(_) => follower.report(&mut progress),
+                Some(Err(failure)) if !matches!(failure, Failure::ClosedPipe) => broken(progress, &failure),
+                Some(_) => follower.report(progress),
             }
         }
         // Nobody reads the log any more: stop as if interrupted, as other programs do in a pipe.
         Some(Err(Failure::ClosedPipe)) => {
-            interrupt::stop(context, &jobs, Some(follower), interrupts, &mut progress).await;
+            interrupt::stop(context, &jobs, Some(follower), interrupts, progress).await;
             FAILED
         }
-        Some(Err(failure)) => broken(&mut progress, &failure),
+        Some(Err(failure)) => broken(progress, &failure),
     }
 }
 
-fn broken(progress: &mut Progress, failure: &Failure) -> u8 {
+fn broken(progress: &Progress, failure: &Failure) -> u8 {
     progress.finish();
     progress.note(&failure.to_string());
     FAILED

@@ -2,73 +2,65 @@
 //!
 //! In: short texts. Out: stderr, and log lines on stdout that do not break the moving line. Never: a decision.
 
-use crate::{failure::Failure, terminal::Terminal};
-use indicatif::{ProgressBar, ProgressStyle};
-use std::time::Duration;
+use super::printer::{Print, Printer};
+use crate::{failure::Failure, limits::UNPRINTED_BYTES, terminal::Terminal};
 
-/// How often the moving line moves.
-const TICK: Duration = Duration::from_millis(120);
-
+/// Nothing that is said here waits for its reader. Who says much asks for `room` first.
 pub struct Progress {
-    terminal: Terminal,
-    bar: Option<ProgressBar>,
+    printer: Printer,
+    shows_output: bool,
     last: String,
 }
 
 impl Progress {
-    pub fn new(terminal: &Terminal) -> Self {
-        let bar = terminal.interactive.then(|| {
-            let bar = ProgressBar::new_spinner();
-            // Elapsed time and message; the template is a constant, so it cannot be wrong.
-            if let Ok(style) = ProgressStyle::with_template("{spinner} {elapsed} {msg}") {
-                bar.set_style(style);
-            }
-            bar.enable_steady_tick(TICK);
-            bar
-        });
-        Self { terminal: terminal.clone(), bar, last: String::new() }
+    pub fn start(terminal: &Terminal) -> Result<Self, Failure> {
+        let printer = Printer::start(terminal.clone()).map_err(|error| Failure::usage(format!("cannot start a thread: {error}")))?;
+        Ok(Self { printer, shows_output: terminal.shows_output, last: String::new() })
     }
 
     /// The present state; shown when it differs from the last one.
     pub fn state(&mut self, text: String) {
-        if text == self.last {
-            return;
+        if text != self.last {
+            self.last.clone_from(&text);
+            self.printer.print(Print::State(text));
         }
-        match &self.bar {
-            Some(bar) => bar.set_message(text.clone()),
-            None => self.terminal.error(&text),
-        }
-        self.last = text;
     }
 
     /// A line that stays.
     pub fn note(&self, text: &str) {
-        match &self.bar {
-            Some(bar) => bar.suspend(|| self.terminal.error(text)),
-            None => self.terminal.error(text),
-        }
+        self.printer.print(Print::Note(text.to_owned()));
     }
 
     /// Whether log output goes to a terminal, where the moving line stands below it.
     pub fn is_read_by_people(&self) -> bool {
-        self.terminal.shows_output
+        self.shows_output
     }
 
-    /// Log output. What a closed terminal does not take is lost: the run ends in order by the SIGHUP that follows, or goes on where that is
-    /// ignored.
-    pub fn output(&self, bytes: &[u8]) -> Result<(), Failure> {
-        let written = match &self.bar {
-            Some(bar) => bar.suspend(|| self.terminal.write(bytes)),
-            None => self.terminal.write(bytes),
-        };
-        if matches!(written, Err(Failure::ClosedTerminal)) { Ok(()) } else { written }
+    /// Log output.
+    pub fn output(&self, bytes: Vec<u8>) {
+        self.printer.print(Print::Output(bytes));
     }
 
     /// The moving line goes away.
-    pub fn finish(&mut self) {
-        if let Some(bar) = self.bar.take() {
-            bar.finish_and_clear();
-        }
+    pub fn finish(&self) {
+        self.printer.print(Print::Finish);
+    }
+
+    /// Returns when more may be said. Errors, once: stdout takes nothing any more.
+    pub async fn room(&self) -> Result<(), Failure> {
+        self.printer.down_to(UNPRINTED_BYTES).await;
+        self.printer.take_failure().map_or(Ok(()), Err)
+    }
+
+    /// Returns when all is written. Errors: as of `room`.
+    pub async fn flush(&self) -> Result<(), Failure> {
+        self.printer.down_to(0).await;
+        self.room().await
+    }
+
+    /// Returns when `room` has an error to tell.
+    pub async fn failed(&self) {
+        self.printer.failed().await;
     }
 }
 
@@ -90,14 +82,16 @@ mod tests {
         }
     }
 
-    #[test]
-    fn only_a_closed_terminal_is_no_reason_to_stop() {
+    #[tokio::test]
+    async fn only_a_closed_terminal_is_no_reason_to_stop() {
         const EIO: i32 = 5;
         const ENOSPC: i32 = 28;
         for (shows_output, error, goes_on) in [(true, EIO, true), (false, EIO, false), (true, ENOSPC, false)] {
             let mut terminal = Terminal::new(Broken(error), io::sink());
             terminal.shows_output = shows_output;
-            assert_eq!(Progress::new(&terminal).output(b"x\n").is_ok(), goes_on, "{shows_output} {error}");
+            let progress = Progress::start(&terminal).expect("a thread");
+            progress.output(b"x\n".into());
+            assert_eq!(progress.flush().await.is_ok(), goes_on, "{shows_output} {error}");
         }
     }
 }

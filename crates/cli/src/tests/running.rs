@@ -50,7 +50,7 @@ async fn a_job_that_completes() {
     let (done, ()) = tokio::join!(run(&house, house.pi(), pending()), controller);
     assert_eq!(done.code, 0, "{done:?}");
     // One Pod: its lines as they are, once.
-    assert_eq!(done.out, "first line of pi-1\nquery container=pi&follow=true&attempt=0\n");
+    assert_eq!(done.out, "first line of pi-1\nquery container=pi&follow=true&attempt=0&whole=true\n");
     assert!(
         done.err.contains("job.batch/pi created\n")
             && done.err.contains("1/1 succeeded")

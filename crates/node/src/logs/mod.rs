@@ -2,6 +2,7 @@
 //!
 //! In: log files that shims write. Out: text. Never: writes to a log file.
 
+mod backlog;
 pub mod cri;
 pub mod options;
 pub mod parts;

@@ -22,6 +22,8 @@ pub struct Query {
     pub stream: Option<String>,
     /// Ours: the run with this `restartCount`, if it has a log. Which one is the newest may change while a request is on its way.
     pub attempt: Option<u32>,
+    /// Ours: see `LogOptions`.
+    pub whole: Option<String>,
 }
 
 /// How to read one log file.
@@ -34,6 +36,8 @@ pub struct LogOptions {
     pub limit_bytes: Option<u64>,
     /// None: both.
     pub stream: Option<Stream>,
+    /// Rotated files are kept while the follower is behind, and a line tells where some are missing all the same.
+    pub whole: bool,
 }
 
 impl Query {
@@ -70,6 +74,7 @@ impl Query {
             timestamps: is_true(self.timestamps.as_deref()),
             limit_bytes: self.limit_bytes,
             stream,
+            whole: is_true(self.whole.as_deref()),
         })
     }
 }

@@ -24,7 +24,7 @@ use nix::sys::socket::{setsockopt, sockopt};
 use piecework_client::informer::{Cache, object_key};
 use tokio::io;
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::{mpsc, watch};
+use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::task::JoinSet;
 use tokio_rustls::TlsAcceptor;
 use tokio_stream::wrappers::ReceiverStream;
@@ -45,6 +45,8 @@ pub struct Logs {
     pub pods: Cache<Pod>,
     /// Told after every change of `pods`.
     pub changes: watch::Receiver<()>,
+    /// A permit for each of `LOG_FILES_KEPT`.
+    pub kept_files: Arc<Semaphore>,
 }
 
 impl Logs {
@@ -157,7 +159,7 @@ async fn open(logs: &Logs, namespace: &str, name: &str, container: &str, query: 
             has_ended(&logs.context, &id).await;
             over.store(true, Ordering::Relaxed);
         };
-        match send_log(&path, &options, ended, &sender).await {
+        match send_log(&path, &options, &logs.kept_files, ended, &sender).await {
             Ok(()) if over.load(Ordering::Relaxed) && !sender.is_closed() => logs.told(&pod, &id).await,
             Ok(()) => {}
             // The reader may have gone.

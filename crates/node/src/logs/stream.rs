@@ -8,22 +8,28 @@ use std::collections::{BTreeMap, VecDeque};
 use std::future::Future;
 use std::io::SeekFrom;
 use std::path::Path;
+use std::sync::Arc;
 
 use bytes::Bytes;
+use piecework_api::pod::LOG_GAP;
 use piecework_runtime::linux::watch::DirectoryWatch;
 use tokio::io::{self, AsyncReadExt, AsyncSeekExt};
-use tokio::sync::mpsc;
+use tokio::sync::{Semaphore, mpsc};
+use tokio::time::{Instant, sleep_until};
 
+use super::backlog::Backlog;
 use super::cri::{self, Stream};
 use super::options::LogOptions;
 use super::parts::{self, Part};
 use super::tail::tail_start;
-use crate::limits::{LOG_LINE_BYTES, LOG_PERIOD, LOG_READ_BYTES};
+use crate::limits::{LOG_KEEP_PERIOD, LOG_LINE_BYTES, LOG_PERIOD, LOG_READ_BYTES};
 
 /// Sends the log until its end, or, following, until `ended` has resolved and everything was read. Also ends when the reader goes away.
+/// `room`: a permit for each file that is kept for a reader of the whole log.
 pub async fn send_log(
     path: &Path,
     options: &LogOptions,
+    room: &Arc<Semaphore>,
     ended: impl Future<Output = ()> + Send,
     output: &mpsc::Sender<io::Result<Bytes>>,
 ) -> io::Result<()> {
@@ -32,7 +38,7 @@ pub async fn send_log(
     // The file grows, or another one takes its place.
     let wanted = libc::IN_MODIFY | libc::IN_CLOSE_WRITE | libc::IN_MOVED_TO;
     let watch = if options.follow { if_any_left(DirectoryWatch::new(directory, wanted))? } else { None };
-    send_watched(path, options, watch, ended, output).await
+    send_watched(path, options, room, watch, ended, output).await
 }
 
 /// Instances and watches of inotify are counted per user, and others of this machine use them too.
@@ -47,45 +53,47 @@ pub(super) fn if_any_left<T>(made: io::Result<T>) -> io::Result<Option<T>> {
 pub(super) async fn send_watched(
     path: &Path,
     options: &LogOptions,
+    room: &Arc<Semaphore>,
     watch: Option<DirectoryWatch>,
     ended: impl Future<Output = ()> + Send,
     output: &mpsc::Sender<io::Result<Bytes>>,
 ) -> io::Result<()> {
-    let (mut part, mut parts) = begin(path, options.tail_lines, options.stream).await?;
+    let (mut part, following) = begin(path, options.tail_lines, options.stream).await?;
+    let room = (options.whole && options.follow).then_some(room);
+    let mut reader =
+        Reader { output, backlog: Backlog::new(path, &part, following), room, watch: watch.as_ref(), next_look: Instant::now() };
     let mut text = Text::new(options);
     let mut buffer = vec![0; LOG_READ_BYTES];
     let mut over = false;
+    // Number of the last file that was begun.
+    let mut begun = if options.tail_lines.is_some() { part.number } else { 0 };
     tokio::pin!(ended);
     loop {
-        loop {
-            let count = part.file.read(&mut buffer).await?;
-            if count == 0 {
-                break;
-            }
-            let chunk = text.take(&buffer[..count]);
-            if !chunk.is_empty() && output.send(Ok(chunk)).await.is_err() {
-                return Ok(());
-            }
-            if text.full() {
+        let has_gap = part.number.saturating_sub(std::mem::replace(&mut begun, part.number)) > 1;
+        if has_gap && options.whole && !reader.takes(text.gap()).await? {
+            return Ok(());
+        }
+        while let count @ 1.. = part.file.read(&mut buffer).await? {
+            if !reader.takes(text.take(&buffer[..count])).await? || text.full() {
                 return Ok(());
             }
         }
-        if let Some(next) = parts.pop_front() {
+        if let Some(next) = reader.backlog.next() {
             part = next;
             continue;
         }
-        if options.follow {
-            // What follows it says that nothing more is written to this one: it is read to its end once more, then they are.
-            parts = parts::after(path, part.inode).await?.into();
-            if !parts.is_empty() {
-                continue;
-            }
+        // What follows it says that nothing more is written to this one: it is read to its end once more, then they are.
+        if options.follow && reader.backlog.refill().await? {
+            continue;
         }
         // Also while following, as upstream: the pieces of a progress bar are one line, which may take hours.
         let rest = text.unfinished();
-        let is_gone = !rest.is_empty() && output.send(Ok(rest)).await.is_err();
-        if is_gone || text.full() || over || !options.follow {
+        let may_wait = rest.is_empty();
+        if !reader.takes(rest).await? || text.full() || over || !options.follow {
             return Ok(());
+        }
+        if !may_wait {
+            continue;
         }
         tokio::select! {
             biased;
@@ -93,6 +101,40 @@ pub(super) async fn send_watched(
             result = change(watch.as_ref()) => result?,
             // What was written before the end is still read.
             () = &mut ended => over = true,
+        }
+    }
+}
+
+/// Who gets the text, and what waits for it.
+struct Reader<'a> {
+    output: &'a mpsc::Sender<io::Result<Bytes>>,
+    backlog: Backlog<'a>,
+    /// None: nothing is kept for it.
+    room: Option<&'a Arc<Semaphore>>,
+    watch: Option<&'a DirectoryWatch>,
+    next_look: Instant,
+}
+
+impl Reader<'_> {
+    /// False: it has gone. While a chunk waits this uses up what the watch tells, so the file has to be read again afterwards.
+    async fn takes(&mut self, chunk: Bytes) -> io::Result<bool> {
+        if chunk.is_empty() {
+            return Ok(true);
+        }
+        let mut sending = std::pin::pin!(self.output.send(Ok(chunk)));
+        let Some(room) = self.room else { return Ok(sending.await.is_ok()) };
+        loop {
+            let changed = async {
+                sleep_until(self.next_look).await;
+                change(self.watch).await
+            };
+            tokio::select! {
+                biased;
+                result = changed => result?,
+                sent = &mut sending => return Ok(sent.is_ok()),
+            }
+            self.backlog.keep(room).await;
+            self.next_look = Instant::now() + LOG_KEEP_PERIOD;
         }
     }
 }
@@ -193,6 +235,13 @@ impl Text {
         let mut text = Vec::new();
         self.pieces.values_mut().for_each(|piece| text.append(piece));
         self.cut(text)
+    }
+
+    /// Ends the lines that were begun, and says that others are missing here.
+    fn gap(&mut self) -> Bytes {
+        self.begun.clear();
+        let lines = std::mem::take(&mut self.pieces).into_values().chain([LOG_GAP.into()]);
+        self.cut(lines.flat_map(|line| line.into_iter().chain(*b"\n")).collect())
     }
 
     fn line(&mut self, line: &[u8], text: &mut Vec<u8>) {

@@ -4,10 +4,13 @@
 use std::fs::OpenOptions;
 use std::io::Write;
 use std::path::Path;
+use std::sync::Arc;
 
 use bytes::Bytes;
-use tokio::sync::{mpsc, oneshot};
+use piecework_api::pod::LOG_GAP;
+use tokio::sync::{Semaphore, mpsc, oneshot};
 
+use super::backlog::Backlog;
 use super::cri::Stream;
 use super::last_bytes;
 use super::options::LogOptions;
@@ -26,12 +29,16 @@ fn write(path: &Path, text: &str) {
     OpenOptions::new().create(true).append(true).open(path).unwrap().write_all(text.as_bytes()).unwrap();
 }
 
+fn room(files: usize) -> Arc<Semaphore> {
+    Arc::new(Semaphore::new(files))
+}
+
 async fn read(path: &Path, options: &LogOptions) -> String {
     let (sender, mut receiver) = mpsc::channel(16);
     let (result, text) = tokio::join!(
         async move {
             let sender = sender;
-            send_log(path, options, std::future::pending(), &sender).await
+            send_log(path, options, &room(0), std::future::pending(), &sender).await
         },
         async move {
             let mut text = Vec::new();
@@ -149,7 +156,7 @@ async fn following_needs_no_watch() {
     let followed = path.clone();
     let reader = tokio::spawn(async move {
         let options = LogOptions { follow: true, ..LogOptions::default() };
-        send_watched(&followed, &options, None, std::future::pending(), &sender).await
+        send_watched(&followed, &options, &room(0), None, std::future::pending(), &sender).await
     });
     assert_eq!(next(&mut receiver).await.unwrap(), "one\n");
     write(&path, "2024-01-01T00:00:02Z stdout F two\n");
@@ -169,7 +176,7 @@ async fn following_goes_on_in_the_next_file() {
     let reader = tokio::spawn(async move {
         let options = LogOptions { follow: true, ..LogOptions::default() };
         let ended = async move { ended.await.unwrap() };
-        send_log(&followed, &options, ended, &sender).await
+        send_log(&followed, &options, &room(0), ended, &sender).await
     });
     assert_eq!(next(&mut receiver).await.unwrap(), "0\n");
     // While nobody takes what was read: several rotations at once, each after a last line.
@@ -215,7 +222,7 @@ async fn following_waits_for_the_file_and_ends_with_the_container() {
     let reader = tokio::spawn(async move {
         let options = LogOptions { follow: true, tail_lines: Some(1), ..LogOptions::default() };
         let ended = async move { ended.await.unwrap() };
-        send_log(&followed, &options, ended, &sender).await
+        send_log(&followed, &options, &room(0), ended, &sender).await
     });
     assert_eq!(next(&mut receiver).await.unwrap(), "four\n");
     write(&path, "2024-01-01T00:00:05Z stdout F five\n");
@@ -241,9 +248,64 @@ async fn following_ends_when_the_reader_goes_away() {
     let (sender, mut receiver) = mpsc::channel(1);
     let reader = tokio::spawn(async move {
         let options = LogOptions { follow: true, ..LogOptions::default() };
-        send_log(&path, &options, std::future::pending(), &sender).await
+        send_log(&path, &options, &room(0), std::future::pending(), &sender).await
     });
     assert!(next(&mut receiver).await.is_some());
     drop(receiver);
     reader.await.unwrap().unwrap();
+}
+
+#[tokio::test]
+async fn what_is_gone_is_told_to_who_wants_the_whole() {
+    let whole = LogOptions { whole: true, ..LogOptions::default() };
+    let tail = LogOptions { tail_lines: Some(1), ..whole.clone() };
+    for (numbers, options, wanted) in [
+        ([1, 2], &whole, "ab\nc\n"),
+        ([2, 3], &whole, "GAP\nab\nc\n"),
+        ([1, 3], &whole, "a\nGAP\nb\nc\n"),
+        ([2, 3], &tail, "c\n"),
+        ([2, 4], &LogOptions::default(), "ab\nc\n"),
+    ] {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("0.log");
+        for (number, line) in numbers.into_iter().zip(["T stdout P a\n", "T stdout F b\n"]) {
+            write(&path, line);
+            rotate(&path, number);
+        }
+        write(&path, "T stdout F c\n");
+        assert_eq!(read(&path, options).await.replace(LOG_GAP, "GAP"), wanted, "{numbers:?}");
+    }
+}
+
+#[tokio::test]
+async fn removed_files_are_kept_while_there_is_room() {
+    for (files, wanted) in [(9, vec![2, 3, 4, 5, 6]), (2, vec![2, 3, 5, 6]), (0, vec![5, 6])] {
+        let directory = tempfile::tempdir().unwrap();
+        let (path, room) = (directory.path().join("0.log"), room(files));
+        write(&path, LOG);
+        let mut read = parts::all(&path).await.unwrap();
+        let mut backlog = Backlog::new(&path, &read[0], [].into());
+        for number in 1..=5 {
+            rotate(&path, number);
+            write(&path, LOG);
+            let _ = std::fs::remove_file(format!("{}.{}", path.display(), number - 1));
+            backlog.keep(&room).await;
+        }
+        while backlog.refill().await.unwrap() {
+            read.extend(backlog.next());
+        }
+        assert_eq!((read[1..].iter().map(|part| part.number).collect(), room.available_permits()), (wanted, files));
+    }
+}
+
+#[tokio::test]
+async fn a_file_is_left_only_when_the_next_is_written_to() {
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("0.log");
+    write(&path, LOG);
+    let first = parts::all(&path).await.unwrap().remove(0);
+    rotate(&path, 1);
+    assert!(parts::after(&path, first.inode).await.unwrap().is_empty());
+    write(&path, LOG);
+    assert_eq!(parts::after(&path, first.inode).await.unwrap().len(), 1);
 }
