@@ -5,12 +5,13 @@
 
 use std::path::Path;
 
-use k8s_openapi::api::core::v1::Container;
+use k8s_openapi::api::core::v1::{Container, Pod};
 use piecework_client::backoff::{Backoff, RetryLimits};
 use piecework_runtime::{Error, Exit};
 
 use super::context::Context;
-use crate::limits::{FALLBACK_LOG_BYTES, FALLBACK_LOG_LINES, WRITE_RETRY_BASE, WRITE_RETRY_CAP};
+use super::events;
+use crate::limits::{FALLBACK_LOG_BYTES, FALLBACK_LOG_LINES, KILL_PATIENCE, WRITE_RETRY_BASE, WRITE_RETRY_CAP};
 use crate::logs::last_bytes;
 
 /// Resolves when the container has ended.
@@ -27,6 +28,15 @@ pub async fn exit_of(context: &Context, id: &str, container: Option<&Container>,
         }
     };
     with_message(exit, container, log).await
+}
+
+/// Says why a Pod stays, if its container outlives SIGKILL.
+pub async fn after_kill(context: &Context, pod: &Pod, container: &str, id: &str) {
+    if tokio::time::timeout(KILL_PATIENCE, context.runtime.wait_container(id)).await.is_err() {
+        let seconds = KILL_PATIENCE.as_secs();
+        let message = format!("Container {container} is still there {seconds} s after SIGKILL: it may wait for a filesystem or a device");
+        events::warning(context, pod, Some(container), "FailedKillPod", message);
+    }
 }
 
 /// The end of the log as termination message, where the Pod asks for that and the container left none (spec/jobs.md 9.2).

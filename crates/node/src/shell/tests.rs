@@ -319,6 +319,25 @@ async fn deletion_asks_then_kills_then_removes() {
     house.stop_agent().await;
 }
 
+#[tokio::test]
+async fn a_container_that_outlives_its_killing_is_told_of() {
+    let mut house = House::new().await;
+    let mut reasons = house.reasons();
+    house.runtime.script_default(Behaviour::runs().ignores_term().outlives_kill(crate::limits::KILL_PATIENCE * 100));
+    house.start_agent();
+    house.create("stuck", json!({"restartPolicy": "Never", "terminationGracePeriodSeconds": 0})).await;
+    house.until("stuck", is("Running")).await;
+    house.api().delete("stuck", &DeleteParams::default().grace_period(1)).await.unwrap();
+    while house.runtime.signals().iter().all(|(_, signal)| *signal != libc::SIGKILL) {
+        tokio::task::yield_now().await;
+    }
+    tokio::time::pause();
+    tokio::time::advance(crate::limits::KILL_PATIENCE).await;
+    tokio::time::resume();
+    while reasons.recv().await.unwrap() != "FailedKillPod" {}
+    house.stop_agent().await;
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_agent_that_comes_back_finds_everything_again() {
     let mut house = House::new().await;

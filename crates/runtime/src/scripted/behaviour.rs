@@ -62,8 +62,10 @@ impl Outcome {
 pub struct Behaviour {
     /// When it ends by itself; `None`: when the test says so or a signal comes.
     pub(super) end: Option<(Duration, Outcome)>,
-    /// What SIGTERM does after which time; `None`: it is ignored. SIGKILL always kills at once.
+    /// What SIGTERM does after which time; `None`: it is ignored.
     pub(super) on_term: Option<(Duration, Outcome)>,
+    /// After which time SIGKILL kills.
+    on_kill: Duration,
 }
 
 impl Default for Behaviour {
@@ -76,12 +78,12 @@ impl Default for Behaviour {
 impl Behaviour {
     /// Ends after a time; dies of SIGTERM at once.
     pub fn ends(after: Duration, outcome: Outcome) -> Self {
-        Behaviour { end: Some((after, outcome)), on_term: Some((Duration::ZERO, Outcome::Signal(libc::SIGTERM))) }
+        Behaviour { end: Some((after, outcome)), ..Behaviour::runs() }
     }
 
     /// Runs until the test or a signal ends it.
     pub fn runs() -> Self {
-        Behaviour { end: None, on_term: Some((Duration::ZERO, Outcome::Signal(libc::SIGTERM))) }
+        Behaviour { end: None, on_kill: Duration::ZERO, on_term: Some((Duration::ZERO, Outcome::Signal(libc::SIGTERM))) }
     }
 
     /// Reacts to SIGTERM after a time in its own way.
@@ -96,9 +98,15 @@ impl Behaviour {
         self
     }
 
+    /// Outlives SIGKILL for a time, as a process that waits in the kernel.
+    pub fn outlives_kill(mut self, by: Duration) -> Self {
+        self.on_kill = by;
+        self
+    }
+
     pub(super) fn reaction(&self, signal: i32) -> Option<(Duration, Outcome)> {
         match signal {
-            libc::SIGKILL => Some((Duration::ZERO, Outcome::Signal(libc::SIGKILL))),
+            libc::SIGKILL => Some((self.on_kill, Outcome::Signal(libc::SIGKILL))),
             libc::SIGTERM => self.on_term.clone(),
             _ => None,
         }

@@ -208,6 +208,13 @@ impl Worker {
         let context = Arc::clone(&self.context);
         let specification = self.desired.last_seen().and_then(|pod| spec::find_container(pod, &container)).cloned();
         let kill = signal == Signal::Kill;
+        if let Some(pod) = self.desired.last_seen().filter(|_| kill).cloned() {
+            let (context, container, id) = (Arc::clone(&context), container.clone(), id.clone());
+            self.waiting.spawn(async move {
+                follow::after_kill(&context, &pod, &container, &id).await;
+                Done::Nothing
+            });
+        }
         let image =
             self.observed.containers.get(&container).and_then(|known| known.attempts.get(&attempt)).map(|known| known.image.clone());
         self.making.spawn(async move {
@@ -279,7 +286,7 @@ impl Worker {
             let (context, updates, volumes) = (Arc::clone(&self.context), self.updates.clone(), Arc::clone(&self.volumes));
             self.refreshing.spawn(async move {
                 refresh::keep(context, updates, volumes).await;
-                Done::NotRefreshing
+                Done::Nothing
             });
         }
     }

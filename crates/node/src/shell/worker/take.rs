@@ -19,8 +19,7 @@ use crate::shell::{events, records};
 pub(super) enum Done {
     Observed(Observation),
     StatusWritten(Box<(PodStatus, Result<Option<String>, kube::Error>)>),
-    /// The Pod is gone.
-    NotRefreshing,
+    Nothing,
     Failed(Write, String),
     /// None: it could not be written.
     Saved(Option<Record>),
@@ -100,7 +99,7 @@ impl Worker {
                     }
                 }
             }
-            Ok(Done::NotRefreshing) => {}
+            Ok(Done::Nothing) => {}
             // What it was to bring back would be waited for without end (see `Agent::finished`).
             Err(error) => {
                 if let Ok(panic) = error.try_into_panic() {
