@@ -20,6 +20,7 @@ use tonic_prost::ProstCodec;
 
 use super::options::{
     ATTEMPT_TIMEOUT, CONNECT_TIMEOUT, EtcdOptions, FIRST_PAUSE, KEEP_ALIVE_INTERVAL, KEEP_ALIVE_TIMEOUT, LONGEST_PAUSE, MESSAGE_BYTES,
+    PAGE_BYTES,
 };
 use super::wire::{self, WatchCreateRequest, WatchRequest, WatchResponse};
 use crate::error::Error;
@@ -47,6 +48,8 @@ pub(super) struct Endpoints {
     names: String,
     current: AtomicUsize,
     has_certificate: bool,
+    /// Most bytes of one answer of a watch.
+    watch_bytes: usize,
     /// Why nothing may be sent any more.
     given_up: OnceLock<String>,
 }
@@ -141,7 +144,8 @@ impl Endpoints {
         }
         let channels = options.endpoints.iter().map(|url| Ok(endpoint(url, options)?.connect_lazy())).collect::<Result<Vec<_>, Error>>()?;
         let (names, has_certificate) = (options.endpoints.join(","), options.tls.client.is_some());
-        Ok(Endpoints { channels, names, current: AtomicUsize::new(0), has_certificate, given_up: OnceLock::new() })
+        let watch_bytes = options.history_bytes.clamp(PAGE_BYTES, MESSAGE_BYTES);
+        Ok(Endpoints { channels, watch_bytes, names, current: AtomicUsize::new(0), has_certificate, given_up: OnceLock::new() })
     }
 
     /// Every further call fails with these words.
@@ -223,7 +227,8 @@ impl Endpoints {
 
     /// Opens a watch at the present member. Out: its number (to leave it) and the answers.
     pub(super) async fn watch(&self, create: WatchCreateRequest) -> Result<(usize, Streaming<WatchResponse>), Failed> {
-        let (number, mut grpc) = self.member();
+        let (number, grpc) = self.member();
+        let mut grpc = grpc.max_decoding_message_size(self.watch_bytes);
         // The request stream stays open: closing it would end the watch.
         let requests = tokio_stream::once(WatchRequest { create: Some(create) }).chain(tokio_stream::pending());
         let attempt = async {

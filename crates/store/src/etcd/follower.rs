@@ -29,6 +29,8 @@ enum End {
     Stalled,
     /// What follows is not known any more, or etcd was set back.
     Hole,
+    /// What follows is more than history has room for, and etcd sends it in one piece.
+    TooMuch,
 }
 
 /// How far the memory has followed.
@@ -42,7 +44,10 @@ pub(super) struct Position {
 
 /// Reads the state of a revision as old as history allows (so that watchers of an earlier process can go on) into the memory.
 pub(super) async fn load(shared: &Shared) -> Result<Position, Error> {
-    let mut base = oldest(shared).await?;
+    load_from(shared, oldest(shared).await?).await
+}
+
+async fn load_from(shared: &Shared, mut base: i64) -> Result<Position, Error> {
     loop {
         if let Some((entries, identifier)) = entries(shared, base).await? {
             let revision = shared.layout.revision(base);
@@ -144,7 +149,7 @@ pub(super) async fn follow(shared: Arc<Shared>, mut position: Position) {
                 }
                 pause.wait().await;
             }
-            End::Hole => match load_again(&shared).await {
+            End::Hole | End::TooMuch => match load_again(&shared, &end).await {
                 Ok(None) => return give_up(&shared),
                 Ok(Some(loaded)) => {
                     tracing::warn!(revision = loaded.next - 1, "changes in etcd were missed, everything was read again");
@@ -163,12 +168,13 @@ pub(super) async fn follow(shared: Arc<Shared>, mut position: Position) {
 }
 
 /// None: what etcd holds now is another store.
-async fn load_again(shared: &Shared) -> Result<Option<Position>, Error> {
+async fn load_again(shared: &Shared, end: &End) -> Result<Option<Position>, Error> {
     let answer: Option<RangeResponse> = shared.endpoints.read(wire::RANGE, get(shared.format.key.to_vec()), READ_DEADLINE).await?;
     match answer.unwrap_or_default().kvs.first() {
         None => Err(shared.lost()),
-        Some(format) if *format == shared.format => load(shared).await.map(Some),
-        Some(_) => Ok(None),
+        Some(format) if *format != shared.format => Ok(None),
+        Some(_) if matches!(end, End::TooMuch) => load_from(shared, present(shared).await?).await.map(Some),
+        Some(_) => load(shared).await.map(Some),
     }
 }
 
@@ -186,7 +192,7 @@ fn patience_after(end: &End, brought: bool, patience: Duration) -> Duration {
     match end {
         _ if brought => STALL,
         End::Stalled => (patience * 2).min(LONGEST_STALL),
-        End::Lost(_) | End::Hole => patience,
+        End::Lost(_) | End::Hole | End::TooMuch => patience,
     }
 }
 
@@ -229,6 +235,7 @@ async fn watch(shared: &Shared, position: &mut Position, patience: Duration) -> 
                 shared.endpoints.leave(number);
                 return match ended(&status) {
                     Failed::Compacted => End::Hole,
+                    Failed::Refused(Error::TooLarge(_)) => End::TooMuch,
                     _ => End::Lost(status.to_string()),
                 };
             }

@@ -156,6 +156,22 @@ async fn compaction_by_others_is_survived() {
     assert_eq!(first.list("/", None, 0, Some(begin + 45)).await.unwrap().entries[0].value, "44");
 }
 
+#[tokio::test]
+async fn a_past_that_has_no_room_is_left_out() {
+    let etcd = Etcd::start(1, None);
+    let first = open(&etcd, "/p/").await;
+    for number in 0..=options::PAGE_BYTES >> 20 {
+        set(&*first, "/k", &number.to_string().repeat(1 << 20)).await;
+    }
+    let last = set(&*first, "/k", "last").await;
+    let second = EtcdStore::open(EtcdOptions { history_bytes: options::PAGE_BYTES, ..options(&etcd.urls(), "/p/") }).await.unwrap();
+    assert_eq!(second.get("/k").await.unwrap().0.unwrap().value, "last");
+    assert!(matches!(second.watch("/", last - 1).await, Err(Error::Compacted { .. })));
+    let mut watch = second.watch("/", last).await.unwrap();
+    let next = set(&*first, "/k", "next").await;
+    assert_eq!(watch.recv().await.unwrap().unwrap()[0].revision, next);
+}
+
 /// Who watches from far back gets the past in parts, and is told if it was forgotten before it was read.
 #[tokio::test]
 async fn an_old_watch_reads_the_past_in_parts() {
