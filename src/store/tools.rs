@@ -15,6 +15,7 @@ use piecework_client::clock::{Clock, SystemClock};
 use piecework_store::{
     EmbeddedOptions, EmbeddedStore, EtcdOptions, EtcdStore, Store, copy,
     embedded::{self, Attachment},
+    mark_whole,
 };
 
 use crate::{
@@ -53,6 +54,8 @@ async fn copy_store(options: CopyOptions) -> anyhow::Result<()> {
             Pki::open_shared(&pki, &*to).await?;
         }
     }
+    // Only now: a server would make itself another authority, which no client and no node trusts.
+    mark_whole(&*to).await?;
     tell(&format!(
         "copied and verified {} entries of revision {} from {} to {}",
         copied.entries, copied.revision, options.from, options.to

@@ -25,7 +25,7 @@ pub struct Copied {
 }
 
 /// Copies the newest state of `from` into `to` and compares the two. Revisions of `to` are its own: open it so that they begin above those
-/// of `from`.
+/// of `from`. `to` is of no use until it is marked as whole.
 ///
 /// Errors: `Backend` when `to` is not empty, or when the two differ afterwards, as when somebody writes to one of them.
 pub async fn copy(from: &dyn Store, to: &dyn Store) -> Result<Copied, Error> {
@@ -35,8 +35,7 @@ pub async fn copy(from: &dyn Store, to: &dyn Store) -> Result<Copied, Error> {
         return Err(Error::Backend("the target is not empty".into()));
     }
     let revision = from.revision().await?;
-    let alone = |op: Op| to.commit(Transaction { ops: vec![op], relaxed: false });
-    alone(Op::Put { key: UNFINISHED.into(), expect: Expect::Absent, value: "yes".into() }).await?;
+    alone(to, Op::Put { key: UNFINISHED.into(), expect: Expect::Absent, value: "yes".into() }).await?;
     let (mut entries, mut start) = (0, None);
     loop {
         let page = from.list("", start.as_deref(), PAGE, Some(revision)).await?;
@@ -56,8 +55,16 @@ pub async fn copy(from: &dyn Store, to: &dyn Store) -> Result<Copied, Error> {
         }
     }
     verify(from, revision, to).await?;
-    alone(Op::Delete { key: UNFINISHED.into(), expect: Expect::Anything }).await?;
     Ok(Copied { entries, revision })
+}
+
+/// After `copy`, and whatever else belongs to the target.
+pub async fn mark_whole(target: &dyn Store) -> Result<(), Error> {
+    alone(target, Op::Delete { key: UNFINISHED.into(), expect: Expect::Anything }).await
+}
+
+async fn alone(store: &dyn Store, op: Op) -> Result<(), Error> {
+    store.commit(Transaction { ops: vec![op], relaxed: false }).await.map(drop)
 }
 
 /// Errors: `Backend` when the store is the target of a copy that did not end well. An agent would end the Pods that are missing in it.
@@ -162,6 +169,8 @@ mod tests {
         let to = open(right.path(), from.revision().await.unwrap());
         let copied = copy(&*from, &*to).await.unwrap();
         assert_eq!(copied, Copied { entries: 2000, revision: 2001 });
+        assert!(check_whole(&*to).await.is_err());
+        mark_whole(&*to).await.unwrap();
         let entry = to.get("/k/0000").await.unwrap().0.unwrap();
         assert!(entry.mod_revision > 2001 && entry.value == "0");
         assert!(copy(&*from, &*to).await.unwrap_err().to_string().contains("not empty"));

@@ -25,7 +25,7 @@ mod watch;
 mod watchers;
 
 pub use contract::{Batch, Store};
-pub use copy::{Copied, check_whole, copy};
+pub use copy::{Copied, check_whole, copy, mark_whole};
 pub use embedded::{CommitMode, DATABASE_FILE, EmbeddedOptions, EmbeddedStore, HISTORY_AGE};
 pub use error::Error;
 pub use etcd::{EtcdOptions, EtcdStore};
