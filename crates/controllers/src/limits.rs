@@ -65,3 +65,5 @@ pub const QUEUE_TAIL_PAUSE: Duration = Duration::from_micros(100);
 pub const SCHEDULING_RETRY_BASE: Duration = Duration::from_secs(1);
 /// Longest delay between tries of a binding.
 pub const SCHEDULING_RETRY_CAP: Duration = Duration::from_secs(10);
+/// How often a volume is looked at whose claim exists, but is not in the cache.
+pub const UNSEEN_CLAIM_PERIOD: Duration = Duration::from_secs(1);

@@ -191,6 +191,8 @@ enum StepError {
     Request(#[from] kube::Error),
     #[error("{path}: {source}")]
     Directory { path: PathBuf, source: io::Error },
+    #[error("the cache does not show a claim yet")]
+    UnseenClaim,
 }
 
 impl Shell {
@@ -291,6 +293,12 @@ impl Shell {
         match self.take(step).await {
             // The cache is behind: the change that made it so brings us back.
             Err(StepError::Request(error)) if is_conflict(&error) || is_not_found(&error) || is_already_exists(&error) => Ok(()),
+            // If it is deleted while the watch is broken, the cache never will, and no change brings us back.
+            Err(StepError::UnseenClaim) => {
+                again.keep(subject);
+                again.queue.add_after((), limits::UNSEEN_CLAIM_PERIOD);
+                Ok(())
+            }
             Err(error) => {
                 again.keep(subject);
                 Err(error)
@@ -333,14 +341,11 @@ impl Shell {
                 }
             }
             Step::Release { volume, status, of } => {
-                if self.is_gone(&of).await? {
-                    self.volume_status(&volume, status).await?;
-                }
+                self.confirm_gone(&of).await?;
+                self.volume_status(&volume, status).await?;
             }
             Step::Erase { volume, path, of } => {
-                if !self.is_gone(&of).await? {
-                    return Ok(());
-                }
+                self.confirm_gone(&of).await?;
                 // Only as it was seen: others may have been erased since, and somebody may have said meanwhile that it is to be kept.
                 self.volume_status(&volume, json!({"phase": "Released"})).await?;
                 // The directory of another machine is removed when that machine's controllers work.
@@ -363,10 +368,10 @@ impl Shell {
         patch_status(&volumes, &volume.name, FIELD_MANAGER, &Patch::Merge(document)).await.map(drop)
     }
 
-    async fn is_gone(&self, of: &ObjectReference) -> Result<bool, kube::Error> {
+    async fn confirm_gone(&self, of: &ObjectReference) -> Result<(), StepError> {
         let claims: Api<PersistentVolumeClaim> = Api::namespaced(self.client.clone(), of.namespace.as_deref().unwrap_or_default());
         let found = find(&claims, of.name.as_deref().unwrap_or_default()).await?;
-        Ok(found.is_none_or(|found| found.metadata.uid != of.uid))
+        if found.is_some_and(|found| found.metadata.uid == of.uid) { Err(StepError::UnseenClaim) } else { Ok(()) }
     }
 
     async fn provision(&self, host: &HostVolumes, claim: &ObjectRef, mut volume: PersistentVolume) -> Result<(), StepError> {

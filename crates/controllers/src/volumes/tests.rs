@@ -121,3 +121,31 @@ async fn a_change_is_looked_at_with_what_belongs_to_it() {
         assert!(steps.iter().all(|step| all.contains(step)), "{concern:?}: {steps:?}");
     }
 }
+
+#[tokio::test]
+async fn the_volume_of_a_claim_that_the_cache_never_showed_is_released() {
+    let (router, _directory) = api_server().await;
+    let client = Client::new(router, "default");
+    let (claims, volumes) =
+        (Api::<PersistentVolumeClaim>::default_namespaced(client.clone()), Api::<PersistentVolume>::all(client.clone()));
+    let claim = json!({"metadata": {"name": "c"}, "spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1"}}}});
+    let claim = claims.create(&writes::parameters(), &serde_json::from_value(claim).unwrap()).await.unwrap();
+    let of = json!({"namespace": "default", "name": "c", "uid": claim.metadata.uid});
+    let spec = json!({"capacity": {"storage": "1"}, "accessModes": ["ReadWriteOnce"], "hostPath": {"path": "/v"}, "claimRef": of});
+    let volume = json!({"metadata": {"name": "v"}, "spec": spec});
+    volumes.create(&writes::parameters(), &serde_json::from_value(volume).unwrap()).await.unwrap();
+    let (clock, mut informers): (Arc<dyn Clock>, _) = (Arc::new(SystemClock), Informers::new(&client));
+    let shell = Shell::new(&mut informers, &client, &clock, None);
+    tokio::spawn(informers.volumes.informer.run());
+    shell.storage.volumes.synced().await;
+    let phase_after_sync = async || {
+        shell.sync().await.unwrap();
+        volumes.get("v").await.unwrap().status.unwrap().phase.unwrap()
+    };
+    shell.changed.keep([Concern::Everything]);
+    assert_eq!(phase_after_sync().await, "Pending");
+    patch(&claims, "c", "test", &Patch::Merge(json!({"metadata": {"finalizers": null}}))).await.unwrap();
+    claims.delete("c", &Default::default()).await.unwrap();
+    shell.changed.queue.get().await;
+    assert_eq!(phase_after_sync().await, "Released");
+}
