@@ -8,7 +8,7 @@ use http::{HeaderValue, Method, Request, header};
 use kube::{Api, Error, Resource, api::DeleteParams};
 use piecework_json::fields_of;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
-use std::fmt::Debug;
+use std::{fmt::Debug, marker::PhantomData};
 
 use crate::patch::{Patch, body, is_conflict, is_not_found, send};
 use crate::path::escape;
@@ -41,8 +41,22 @@ impl Written {
     }
 }
 
+/// An object as the body of a request.
+pub struct Encoded<K>(Vec<u8>, PhantomData<K>);
+
+impl<K: Serialize> Encoded<K> {
+    pub fn of(object: &K) -> Result<Self, Error> {
+        Ok(Encoded(body(object)?, PhantomData))
+    }
+}
+
 /// Creates the object.
 pub async fn create<K: Resource + Serialize + Clone>(api: &Api<K>, field_manager: &str, object: &K) -> Result<Written, Error> {
+    create_encoded(api, field_manager, Encoded::of(object)?).await
+}
+
+/// The same of one that was encoded before.
+pub async fn create_encoded<K: Resource + Clone>(api: &Api<K>, field_manager: &str, object: Encoded<K>) -> Result<Written, Error> {
     whole(api, Method::POST, "", field_manager, object).await
 }
 
@@ -50,23 +64,23 @@ pub async fn create<K: Resource + Serialize + Clone>(api: &Api<K>, field_manager
 /// the new status.
 pub async fn replace_status<K: Resource + Serialize + Clone>(api: &Api<K>, field_manager: &str, object: &K) -> Result<Written, Error> {
     let name = escape(object.meta().name.as_deref().unwrap_or_default());
-    whole(api, Method::PUT, &format!("/{name}/status"), field_manager, object).await
+    whole(api, Method::PUT, &format!("/{name}/status"), field_manager, Encoded::of(object)?).await
 }
 
 /// `below`: the rest of the path, after the collection.
-async fn whole<K: Resource + Serialize + Clone>(
+async fn whole<K: Resource + Clone>(
     api: &Api<K>,
     method: Method,
     below: &str,
     field_manager: &str,
-    object: &K,
+    object: Encoded<K>,
 ) -> Result<Written, Error> {
     let request = Request::builder()
         .method(method)
         .uri(format!("{}{below}?fieldManager={}", api.resource_url(), escape(field_manager)))
         .header(header::ACCEPT, "application/json")
         .header(header::CONTENT_TYPE, "application/json")
-        .body(body(object)?)
+        .body(object.0)
         .map_err(Error::HttpError)?;
     Written::of(&api.clone().into_client().request_text(request).await?)
 }

@@ -26,8 +26,9 @@ use piecework_client::{
     backoff::{Backoff, RetryLimits},
     clock::Clock,
     informer::{Cache, Delta},
+    metadata_only,
     owner::object_reference,
-    patch::{Patch, is_conflict, is_not_found, patch_status},
+    patch::{Patch, is_conflict, is_not_found},
     recorder::{EventNote, EventType, Recorder},
 };
 use piecework_reconcile::ownership::{self, ObjectRef};
@@ -297,7 +298,8 @@ impl Shell {
             if let Some(node) = nominated {
                 document["status"]["nominatedNodeName"] = if node.is_empty() { Value::Null } else { json!(node) };
             }
-            patch_status::<Pod>(&api, pod.metadata.name.as_deref().unwrap_or_default(), FIELD_MANAGER, &Patch::Strategic(document)).await?;
+            let name = pod.metadata.name.as_deref().unwrap_or_default();
+            metadata_only::patch_status(&api, name, FIELD_MANAGER, &Patch::Strategic(document)).await?;
         }
         self.note(&pod, EventType::Warning, "FailedScheduling", message.clone());
         Ok(Outcome::Told { pod_uid, told: Told { message, at: now } })

@@ -46,7 +46,8 @@ pub const CATCH_UP: RetryLimits = RetryLimits { base: limits::CATCH_UP_BASE, cap
 /// Logs a failure that is tried again: as a warning if it is news. `what` names the work, `key` what it was for.
 pub fn complain(what: &'static str, key: &impl Debug, error: &impl Display) {
     let line = plain(error);
-    if !is_ordinary(&line) && TOLD.is_news(&line) {
+    // Other numbers are no news: a full server names its bytes in each refusal.
+    if !is_ordinary(&line) && TOLD.is_news(&line.replace(char::is_numeric, "")) {
         tracing::warn!(what, ?key, "sync failed; it will be tried again: {line}");
     } else {
         tracing::debug!(what, ?key, "sync failed again: {line}");

@@ -3,13 +3,16 @@
 //! In: the Job the plan was made for, the plan. Out: writes, facts for the memory, Events after success. Never: another order, a stage
 //! after a failed one, except that Pods are still created when somebody forbids to take a finalizer away.
 
-use super::{memory::Memory, observe, refused};
+use super::{memory::Memory, new_pods::NewPods, observe, refused};
 use crate::{
     metrics::Metrics,
     writes::{self, Done, FIELD_MANAGER, each, namespace_terminating, said},
 };
 use futures::future::join_all;
-use k8s_openapi::api::{batch::v1::Job, core::v1::Pod};
+use k8s_openapi::api::{
+    batch::v1::{Job, JobStatus},
+    core::v1::Pod,
+};
 use kube::{Api, Client, api::PropagationPolicy};
 use piecework_client::{
     clock::Clock,
@@ -24,7 +27,7 @@ use piecework_reconcile::{
     ownership::{self, ObjectRef, TRACKING_FINALIZER},
 };
 use serde_json::json;
-use std::{collections::BTreeMap, sync::Arc};
+use std::sync::Arc;
 
 #[derive(Debug, thiserror::Error)]
 pub enum ApplyError {
@@ -66,8 +69,11 @@ pub struct Applier {
 /// One plan on its way.
 struct Run<'a> {
     applier: &'a Applier,
-    /// With the resourceVersion of the last write.
-    job: Job,
+    /// As the plan was made for it.
+    job: &'a Job,
+    /// Its metadata and status after the last write.
+    written: Option<Job>,
+    new_pods: NewPods,
     uid: String,
     jobs: Api<Job>,
     pods: Api<Pod>,
@@ -78,7 +84,7 @@ impl Applier {
         Applier { client, recorder, pods, memory, clock, metrics }
     }
 
-    pub async fn apply(&self, job: &Job, plan: Plan) -> Result<(), ApplyError> {
+    pub async fn apply(&self, job: &Job, mut plan: Plan) -> Result<(), ApplyError> {
         // As most are: each of a Job's own writes wakes it once more.
         if plan.stages.is_empty() && plan.events.is_empty() && plan.problems.is_empty() {
             return Ok(());
@@ -87,7 +93,9 @@ impl Applier {
         let mut run = Run {
             applier: self,
             uid: ownership::uid(&job.metadata).to_owned(),
-            job: job.clone(),
+            job,
+            written: None,
+            new_pods: NewPods::take(&mut plan).map_err(request("encode a Pod"))?,
             jobs: Api::namespaced(self.client.clone(), namespace),
             pods: Api::namespaced(self.client.clone(), namespace),
         };
@@ -129,8 +137,16 @@ fn kind(warning: bool) -> EventType {
 }
 
 impl Run<'_> {
+    fn newest(&self) -> &Job {
+        self.written.as_ref().unwrap_or(self.job)
+    }
+
+    fn status(&self) -> Option<&JobStatus> {
+        self.newest().status.as_ref()
+    }
+
     fn tell(&self, event_type: EventType, reason: &str, message: String) {
-        let note = EventNote { object: object_reference(&self.job), event_type, reason: reason.to_owned(), message };
+        let note = EventNote { object: object_reference(self.newest()), event_type, reason: reason.to_owned(), message };
         self.applier.recorder.publish(note);
     }
 
@@ -155,7 +171,7 @@ impl Run<'_> {
             Stage::DeletePods { pods, uncounted } => each(pods.iter().map(|pod| self.delete(pod, uncounted)).collect()).await,
             Stage::WriteStatus(write) => self.write_status(*write).await,
             Stage::RemoveFinalizers(pods) => each(pods.iter().map(|pod| self.strip(pod, false)).collect()).await,
-            Stage::CreatePods(pods) => self.create(pods).await,
+            Stage::CreatePods(_) => self.create().await,
         }
     }
 
@@ -165,7 +181,7 @@ impl Run<'_> {
         if !fresh.is_some_and(|fresh| ownership::uid(&fresh.metadata) == self.uid && fresh.metadata.deletion_timestamp.is_none()) {
             return Err(ApplyError::JobChanged);
         }
-        let owner = claim::owner_reference(&self.job);
+        let owner = claim::owner_reference(self.job);
         let adopt = |pod: &ObjectRef| {
             let document = json!({"metadata": {
                 "uid": pod.uid, "resourceVersion": pod.resource_version, "ownerReferences": [owner], "finalizers": [TRACKING_FINALIZER]}});
@@ -227,7 +243,7 @@ impl Run<'_> {
 
     async fn write_status(&mut self, write: StatusWrite) -> Result<(), ApplyError> {
         // Whoever writes a status cannot change the specification, so it stays at home.
-        let mut sent = Job { metadata: self.job.metadata.clone(), spec: None, status: Some(write.status) };
+        let mut sent = Job { metadata: self.newest().metadata.clone(), spec: None, status: Some(write.status) };
         sent.metadata.managed_fields = None;
         let mut answer = metadata_only::replace_status(&self.jobs, FIELD_MANAGER, &sent).await;
         if answer.as_ref().is_err_and(wants_success_policy) {
@@ -237,12 +253,11 @@ impl Run<'_> {
             answer = metadata_only::replace_status(&self.jobs, FIELD_MANAGER, &sent).await;
         }
         sent.metadata.resource_version = answer.map_err(request("write the status"))?.resource_version;
-        let written = Job { spec: self.job.spec.take(), ..sent };
-        observe::status_written(&self.applier.metrics, &self.job, &written, write.terminal);
-        self.job = written;
+        observe::status_written(&self.applier.metrics, self.job, [self.status(), sent.status.as_ref()], write.terminal);
+        self.written = Some(sent);
         self.learn(Fact::StatusWritten {
             job_uid: self.uid.clone(),
-            resource_version: self.job.metadata.resource_version.clone().unwrap_or_default(),
+            resource_version: self.newest().metadata.resource_version.clone().unwrap_or_default(),
             backoff: write.backoff,
             terminal: write.terminal,
             at: self.applier.clock.now(),
@@ -250,27 +265,28 @@ impl Run<'_> {
         Ok(())
     }
 
-    async fn create(&self, pods: Vec<Pod>) -> Result<(), ApplyError> {
-        // Possible with a manual selector that is empty (4.13): nobody could tell such Pods from any others.
-        if pods.iter().any(|pod| pod.metadata.labels.as_ref().is_none_or(BTreeMap::is_empty)) {
+    async fn create(&mut self) -> Result<(), ApplyError> {
+        let NewPods { bodies, lack_labels, are_retries } = std::mem::take(&mut self.new_pods);
+        if lack_labels {
             self.tell(EventType::Warning, "FailedCreate", format!("Error creating: {}", ApplyError::NoLabels));
             self.learn(Fact::CreationsFailed { count: 0 });
             return Err(ApplyError::NoLabels);
         }
         let asked = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
         let was_refused = self.applier.memory.was_refused(&self.uid);
-        self.learn(Fact::CreationsAsked { count: asked(pods.len()), at: self.applier.clock.now() });
+        self.learn(Fact::CreationsAsked { count: asked(bodies.len()), at: self.applier.clock.now() });
         // Upstream begins with one and doubles, so that a refusal costs one request. Where the Job has Pods, creating some is known to
         // work, unless that was refused the last time.
-        let status = self.job.status.as_ref();
+        let status = self.status();
         let known_to_work = status.map_or(0, |status| status.active.unwrap_or(0).saturating_add(status.succeeded.unwrap_or(0)));
         let noted = status.and_then(|status| status.uncounted_terminated_pods.as_ref()?.succeeded.as_ref()).map_or(0, Vec::len);
-        let reason = observe::creation_reason(&self.job, &pods);
+        let reason = observe::creation_reason(self.job, status, are_retries);
         let known_to_work = if was_refused { 0 } else { usize::try_from(known_to_work).unwrap_or(0).saturating_add(noted).max(1) };
-        let (mut rest, mut created) = (pods.as_slice(), 0);
-        while !rest.is_empty() {
-            let (now, later) = rest.split_at(known_to_work.saturating_add(created).clamp(1, rest.len()));
-            let outcomes = join_all(now.iter().map(|pod| metadata_only::create(&self.pods, FIELD_MANAGER, pod))).await;
+        let (mut rest, mut created) = (bodies.into_iter(), 0);
+        while rest.len() > 0 {
+            let now = known_to_work.saturating_add(created).clamp(1, rest.len());
+            let requests = rest.by_ref().take(now).map(|pod| metadata_only::create_encoded(&self.pods, FIELD_MANAGER, pod));
+            let outcomes = join_all(requests).await;
             let mut failed = Vec::new();
             for outcome in outcomes {
                 match outcome {
@@ -279,11 +295,11 @@ impl Run<'_> {
                 }
             }
             let count = failed.len();
-            created += now.len() - count;
-            self.applier.metrics.pods_created(reason, (now.len() - count) as u64, count as u64);
+            created += now - count;
+            self.applier.metrics.pods_created(reason, (now - count) as u64, count as u64);
             let doubted = failed.iter().filter(|error| may_have_happened(error)).count();
             if let Some(error) = failed.into_iter().next() {
-                self.learn(Fact::CreationsFailed { count: asked(count - doubted + later.len()) });
+                self.learn(Fact::CreationsFailed { count: asked(count - doubted + rest.len()) });
                 if doubted > 0 {
                     self.learn(Fact::CreationsInDoubt { count: asked(doubted), at: self.applier.clock.now() });
                 }
@@ -296,7 +312,6 @@ impl Run<'_> {
                     None => request("create a Pod")(error),
                 });
             }
-            rest = later;
         }
         Ok(())
     }

@@ -10,6 +10,7 @@ mod applier;
 #[cfg(test)]
 pub(crate) mod applier_tests;
 mod memory;
+mod new_pods;
 mod observe;
 mod orphans;
 mod refused;

@@ -14,9 +14,7 @@ use piecework_reconcile::{
         conditions::{self, FAILED},
         failure_policy::{Verdict, verdict},
         index_set::IndexSet,
-        managed,
-        per_index::Failures,
-        pods,
+        managed, pods,
     },
     ownership::{self, TRACKING_FINALIZER},
 };
@@ -45,16 +43,16 @@ pub fn action(plan: &Plan, waiting: bool) -> Action {
     }
 }
 
-/// A status write that the API server took.
-pub fn status_written(metrics: &Metrics, before: &Job, after: &Job, terminal: bool) {
+/// A status write that the API server took. `statuses`: before and after it.
+pub fn status_written(metrics: &Metrics, job: &Job, statuses: [Option<&JobStatus>; 2], terminal: bool) {
     let nothing = JobStatus::default();
-    let (old, new) = (before.status.as_ref().unwrap_or(&nothing), after.status.as_ref().unwrap_or(&nothing));
-    let mode = completion_mode(after);
+    let [old, new] = statuses.map(|status| status.unwrap_or(&nothing));
+    let mode = completion_mode(job);
     let rise = |old: Option<i32>, new: Option<i32>| u64::try_from(i64::from(new.unwrap_or(0)) - i64::from(old.unwrap_or(0))).unwrap_or(0);
     metrics.pods_counted(mode, rise(old.succeeded, new.succeeded), rise(old.failed, new.failed));
     if mode == "Indexed" {
         let more = |old: &Option<String>, new: &Option<String>| indexes(new.as_deref()).saturating_sub(indexes(old.as_deref()));
-        let per_index = after.spec.as_ref().is_some_and(|spec| spec.backoff_limit_per_index.is_some());
+        let per_index = job.spec.as_ref().is_some_and(|spec| spec.backoff_limit_per_index.is_some());
         metrics.indexes_finished(
             per_index,
             more(&old.completed_indexes, &new.completed_indexes),
@@ -72,12 +70,10 @@ fn indexes(text: Option<&str>) -> u64 {
     u64::try_from(IndexSet::parse(text.unwrap_or_default(), i32::MAX).len()).unwrap_or(0)
 }
 
-/// Why these Pods are created now, the `reason` label. A failure whose count a replacement is to take over is not in the status yet.
-pub fn creation_reason(job: &Job, pods: &[Pod]) -> &'static str {
-    let status = job.status.as_ref();
+/// Why Pods are created now, the `reason` label. `retried`: one takes over the count of a failure, which is not in the status yet.
+pub fn creation_reason(job: &Job, status: Option<&JobStatus>, retried: bool) -> &'static str {
     let uncounted =
         status.and_then(|status| status.uncounted_terminated_pods.as_ref()?.failed.as_ref()).is_some_and(|uids| !uids.is_empty());
-    let retried = pods.iter().any(|pod| Failures::of(pod) != Failures::default());
     let failed = retried || uncounted || status.is_some_and(|status| status.failed.unwrap_or(0) > 0);
     let terminating = status.is_some_and(|status| status.terminating.unwrap_or(0) > 0);
     let only_failed = job.spec.as_ref().is_some_and(|spec| spec.pod_replacement_policy.as_deref() == Some("Failed"));
@@ -158,7 +154,8 @@ mod tests {
         let plain = spec(json!({}));
         let failed = json!([{"type": "Failed", "status": "True", "reason": "BackoffLimitExceeded"}]);
         let write = |before: Value, after: Value, terminal| {
-            status_written(&metrics, &job(plain.clone(), before), &job(plain.clone(), after), terminal)
+            let [before, after] = [before, after].map(|status| job(plain.clone(), status));
+            status_written(&metrics, &before, [before.status.as_ref(), after.status.as_ref()], terminal)
         };
         write(json!({}), json!({"succeeded": 2, "failed": 1}), false);
         write(json!({"succeeded": 2, "failed": 1}), json!({"succeeded": 2, "failed": 3}), false);
@@ -189,7 +186,8 @@ mod tests {
             let mut spec = spec(more);
             spec["completionMode"] = json!("Indexed");
             let (before, after) = (json!({"completedIndexes": "0,2"}), json!({"completedIndexes": "0-3", "failedIndexes": "7"}));
-            status_written(&metrics, &job(spec.clone(), before), &job(spec, after), false);
+            let [before, after] = [before, after].map(|status| job(spec.clone(), status));
+            status_written(&metrics, &before, [before.status.as_ref(), after.status.as_ref()], false);
             let line = |status: &str, count: u64| {
                 format!("job_controller_job_finished_indexes_total{{backoffLimit=\"{label}\",status=\"{status}\"}} {count}")
             };
@@ -209,11 +207,10 @@ mod tests {
             (replacing("Failed"), json!({"uncountedTerminatedPods": {"failed": ["p"]}}), "recreate_failed"),
         ];
         for (spec, status, reason) in rows {
-            assert_eq!(creation_reason(&job(spec.clone(), status.clone()), &[Pod::default()]), reason, "{spec} {status}");
+            let job = job(spec.clone(), status.clone());
+            assert_eq!(creation_reason(&job, job.status.as_ref(), false), reason, "{spec} {status}");
         }
-        let metadata = json!({"metadata": {"annotations": {"batch.kubernetes.io/job-index-failure-count": "1"}}});
-        let retry: Pod = serde_json::from_value(metadata).unwrap();
-        assert_eq!(creation_reason(&job(spec(json!({})), json!({})), &[retry]), "recreate_terminating_or_failed");
+        assert_eq!(creation_reason(&job(spec(json!({})), json!({})), None, true), "recreate_terminating_or_failed");
     }
 
     #[test]
