@@ -22,6 +22,7 @@ const MIDDLE_SIZES: RangeInclusive<usize> = (10 << 10) + 1..=512 << 10;
 unsafe extern "C" {
     safe fn mi_malloc(size: usize) -> *mut u8;
     safe fn mi_collect(force: bool);
+    safe fn mi_thread_set_in_threadpool();
 }
 
 struct Allocator;
@@ -63,6 +64,12 @@ unsafe impl GlobalAlloc for Allocator {
             },
         }
     }
+}
+
+/// From now on this thread takes few half-empty pages for its own, and leaves the others to everybody. A worker that computes aside hands
+/// its tasks to another thread for good, and what is freed later in the pages that it owns would serve nobody.
+pub fn share_pages() {
+    mi_thread_set_in_threadpool();
 }
 
 /// Gives the kernel what is free of this thread's small blocks.

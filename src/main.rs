@@ -94,7 +94,8 @@ fn main() -> ExitCode {
         log.start(std::io::stderr());
     }
     let mut builder = tokio::runtime::Builder::new_multi_thread();
-    let runtime = match blocking_threads::runtime(builder.on_thread_park(idle_memory::before_sleep).enable_all()) {
+    builder.on_thread_start(allocator::share_pages).on_thread_park(idle_memory::before_sleep).enable_all();
+    let runtime = match blocking_threads::runtime(&mut builder) {
         Ok(runtime) => runtime,
         Err(error) => {
             eprintln!("piecework: cannot start the async runtime: {error}");
