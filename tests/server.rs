@@ -253,7 +253,9 @@ fn a_crash_loses_no_acknowledged_write() {
 /// An Indexed Job of `count` Pods that all run at once. Each leaves a line for every start, counts into its log until it is released, says
 /// so, and ends with a code of its own. The even ones are released while no server is there, the others when the next server has seen
 /// that only they still run.
-fn crash_under(count: usize) {
+#[test]
+fn a_crash_under_two_hundred_containers_loses_nothing() {
+    let count: usize = 200;
     assert!(fixture::is_root(), "containers need root");
     let directory = tempfile::Builder::new().prefix("piecework-test-").tempdir().unwrap();
     let (data, shared) = (directory.path().join("data"), directory.path().join("shared"));
@@ -297,18 +299,6 @@ fn crash_under(count: usize) {
     }
     k.ok(&["delete", "jobs", "--all"]);
     server.stop();
-}
-
-#[test]
-fn a_crash_under_many_containers_loses_nothing() {
-    crash_under(24);
-}
-
-/// The same with as many as a machine might have. By hand: `cargo test --test server -- --ignored two_hundred`.
-#[test]
-#[ignore = "takes minutes on a small machine"]
-fn a_crash_under_two_hundred_containers_loses_nothing() {
-    crash_under(200);
 }
 
 /// Everything that a reboot takes: all processes of the server, shims and containers; the state in memory; the boot that durable records
