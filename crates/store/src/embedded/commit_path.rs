@@ -9,6 +9,7 @@ use std::thread::JoinHandle;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 
 use super::committer::{Committer, Reply, Request};
+use super::gathering::{Gathering, are_enough};
 use super::options::{CommitMode, QUEUED_REQUESTS};
 use crate::error::Error;
 use crate::model::{Committed, Revision, Transaction};
@@ -29,20 +30,22 @@ pub(super) struct CommitterThread {
 impl CommitterThread {
     fn start(committer: Committer) -> Result<Self, Error> {
         let (requests, queue) = mpsc::channel();
+        let slots = Arc::new(Semaphore::new(QUEUED_REQUESTS));
+        let counted = Arc::clone(&slots);
         let thread = std::thread::Builder::new()
             .name("store-committer".into())
-            .spawn(move || {
-                let_others_finish();
-                committer.run(&queue)
-            })
+            .spawn(move || committer.run(&queue, Gathering::for_this_thread(move || waiting(&counted))))
             .map_err(|cause| Error::backend("start the committer", cause))?;
-        Ok(CommitterThread { requests, slots: Arc::new(Semaphore::new(QUEUED_REQUESTS)), thread: Some(thread) })
+        Ok(CommitterThread { requests, slots, thread: Some(thread) })
     }
 
     async fn submit<T>(&self, request: impl FnOnce(Reply<T>, OwnedSemaphorePermit) -> Request) -> Result<T, Error> {
         let slot = Arc::clone(&self.slots).acquire_owned().await.map_err(|_| Error::Closed)?;
         let (reply, answer) = oneshot::channel();
         self.requests.send(request(reply, slot)).map_err(|_| Error::Closed)?;
+        if let Some(committer) = self.thread.as_ref().filter(|_| are_enough(waiting(&self.slots))) {
+            committer.thread().unpark();
+        }
         answer.await.map_err(|_| Error::Closed)?
     }
 
@@ -56,16 +59,8 @@ impl CommitterThread {
     }
 }
 
-/// The calling thread keeps its share of the processors, but pushes nobody aside when it wakes up. A free processor takes it at once. If
-/// there is none, those who are preparing more writes finish first, and one sync serves them all: with a third of the syncs a busy server
-/// gets a fifth more done (docs/performance.md).
-fn let_others_finish() {
-    // SAFETY: all zeros are a valid `sched_param`, which is only read. Where the call is refused the thread stays as it is.
-    unsafe {
-        if libc::sched_getscheduler(0) == libc::SCHED_OTHER {
-            libc::sched_setscheduler(0, libc::SCHED_BATCH, &std::mem::zeroed());
-        }
-    }
+fn waiting(slots: &Semaphore) -> usize {
+    QUEUED_REQUESTS - slots.available_permits()
 }
 
 impl Drop for CommitterThread {

@@ -12,6 +12,7 @@ use tokio::sync::{OwnedSemaphorePermit, oneshot};
 
 use super::checkpoint::Checkpoints;
 use super::database::{Database, Group};
+use super::gathering::Gathering;
 use super::group_sizes::GroupSizes;
 use super::options::{
     CHECKPOINT_BYTES, EmbeddedOptions, GROUP_BYTES, GROUP_TRANSACTIONS, RELAXED_SYNC_DELAY, RELAXED_UNSYNCED, RESERVED_REVISIONS,
@@ -117,13 +118,16 @@ impl Committer {
     }
 
     /// Works until told to close, or until every handle is gone.
-    pub(super) fn run(mut self, queue: &Receiver<Request>) {
+    pub(super) fn run(mut self, queue: &Receiver<Request>, mut gathering: Gathering) {
         loop {
             let Ok(request) = self.next_request(queue) else {
                 // No handle is left, so nobody is there to tell.
                 let _ = self.close();
                 return;
             };
+            if matches!(request, Some(Request::Commit { .. })) {
+                gathering.wait();
+            }
             let mut commits = Vec::new();
             let last = self.gather(request, queue, &mut commits);
             if !commits.is_empty() {

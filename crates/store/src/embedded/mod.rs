@@ -9,6 +9,7 @@ mod commit_path;
 mod committer;
 mod database;
 mod directory_lock;
+mod gathering;
 mod group_sizes;
 mod log_room;
 mod options;

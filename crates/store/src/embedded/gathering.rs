@@ -1,0 +1,165 @@
+//! When the writes that wait get their sync: once there are enough, or a processor has nothing better to do (ADR 0034).
+//!
+//! In: how many wait. Out: the moment at which the committer takes them. Never: a wait for who writes alone, or one without a bound; a lock
+//! that the scout holds: a busy machine may leave it standing anywhere, for long.
+
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread::{self, Thread};
+use std::time::Duration;
+
+use super::options::{GATHERED_TRANSACTIONS, GATHERING_PATIENCE, MonotonicClock, monotonic_clock};
+
+/// By so much the committer is less nice than the rest of its process.
+const PRECEDENCE: i32 = 10;
+/// Times that the scout offers its processor to others before it takes that for idle. The kernel gives also the lowest priority a turn
+/// every few milliseconds.
+const SCOUT_OFFERS: usize = 16;
+
+/// The committer's, and for its thread only.
+pub(super) struct Gathering {
+    /// How many requests there are. Whoever makes them enough has to unpark the committer.
+    waiting: Box<dyn Fn() -> usize>,
+    scout: Scout,
+    patience: Duration,
+    clock: MonotonicClock,
+    /// How many there were the last time.
+    last: usize,
+}
+
+/// Whether so many need not wait for more.
+pub(super) fn are_enough(waiting: usize) -> bool {
+    waiting >= GATHERED_TRANSACTIONS
+}
+
+impl Gathering {
+    /// Makes the calling thread one that gets a processor as soon as it wakes up. A sync wakes it several times, for a few microseconds,
+    /// and each time it would stand behind those who prepare more writes, until they have run out of work.
+    pub(super) fn for_this_thread(waiting: impl Fn() -> usize + 'static) -> Self {
+        let scout = Scout::start(thread::current()).unwrap_or_else(|error| {
+            tracing::warn!(%error, "no thread to look for an idle processor: the store syncs more often");
+            Scout::absent()
+        });
+        // SAFETY: no memory is involved. On Linux it concerns this thread alone; without the right to, that stays as it is.
+        unsafe { libc::nice(-PRECEDENCE) };
+        Gathering { waiting: Box::new(waiting), scout, patience: GATHERING_PATIENCE, clock: monotonic_clock(), last: 0 }
+    }
+
+    /// For who has just taken the first request of a group.
+    pub(super) fn wait(&mut self) {
+        let is_short = || !are_enough((self.waiting)());
+        let is_alone = self.last.max((self.waiting)()) <= 1;
+        if !is_alone && is_short() {
+            self.scout.send();
+            let end = (self.clock)() + self.patience;
+            while let Some(rest) = end.checked_sub((self.clock)()).filter(|_| is_short() && self.scout.is_away()) {
+                thread::park_timeout(rest);
+            }
+        }
+        self.last = (self.waiting)();
+    }
+}
+
+/// A thread that runs only where nothing else wants to, and says so.
+struct Scout {
+    /// None: it is back at once.
+    thread: Option<Thread>,
+    errand: Arc<Errand>,
+}
+
+#[derive(Default)]
+struct Errand {
+    is_open: AtomicBool,
+    is_last: AtomicBool,
+}
+
+impl Scout {
+    fn start(sender: Thread) -> io::Result<Self> {
+        let errand = Arc::<Errand>::default();
+        let own = Arc::clone(&errand);
+        let thread = thread::Builder::new().name("store-scout".into()).spawn(move || {
+            // SAFETY: all zeros are a valid `sched_param`, which is only read. Where the call is refused the scout is back too early.
+            unsafe { libc::sched_setscheduler(0, libc::SCHED_IDLE, &std::mem::zeroed()) };
+            while !own.is_last.load(Ordering::Acquire) {
+                thread::park();
+                (0..SCOUT_OFFERS).for_each(|_| thread::yield_now());
+                if own.is_open.swap(false, Ordering::AcqRel) {
+                    sender.unpark();
+                }
+            }
+        })?;
+        Ok(Scout { thread: Some(thread.thread().clone()), errand })
+    }
+
+    fn absent() -> Self {
+        Scout { thread: None, errand: Arc::default() }
+    }
+
+    fn send(&self) {
+        if let Some(thread) = &self.thread {
+            self.errand.is_open.store(true, Ordering::Release);
+            thread.unpark();
+        }
+    }
+
+    fn is_away(&self) -> bool {
+        self.errand.is_open.load(Ordering::Acquire)
+    }
+}
+
+impl Drop for Scout {
+    /// Does not wait for it.
+    fn drop(&mut self) {
+        self.errand.is_last.store(true, Ordering::Release);
+        self.send();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::{AtomicU64, AtomicUsize};
+
+    use super::*;
+
+    /// Out: how often it has looked at the clock, each time a second later. One more request has come by then, and no processor is ever
+    /// idle.
+    fn looks(last: usize, waiting: usize, patience_seconds: u64) -> u64 {
+        let (seconds, waiting) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicUsize::new(waiting)));
+        let (looks, coming) = (Arc::clone(&seconds), Arc::clone(&waiting));
+        let clock = Arc::new(move || {
+            coming.fetch_add(1, Ordering::Relaxed);
+            thread::current().unpark();
+            Duration::from_secs(seconds.fetch_add(1, Ordering::Relaxed))
+        });
+        let scout = Scout { thread: Some(thread::current()), errand: Arc::default() };
+        let (waiting, patience) = (Box::new(move || waiting.load(Ordering::Relaxed)), Duration::from_secs(patience_seconds));
+        Gathering { waiting, scout, patience, clock, last }.wait();
+        looks.load(Ordering::Relaxed)
+    }
+
+    #[test]
+    fn on_a_busy_machine_writes_wait_for_company_but_not_for_ever() {
+        let (enough, long) = (GATHERED_TRANSACTIONS, 1000);
+        let rows = [
+            ("who writes alone", looks(1, 1, long), 0),
+            ("the first of a crowd", looks(2, 1, long), enough as u64 - 1),
+            ("a few", looks(0, 2, long), enough as u64 - 2),
+            ("enough", looks(enough, enough, long), 0),
+            ("until the fourth second is past", looks(2, 2, 4), 6),
+        ];
+        for (who, looks, expected) in rows {
+            assert_eq!(looks, expected, "{who}");
+        }
+    }
+
+    #[test]
+    fn a_few_wait_only_until_the_scout_is_back() {
+        for scout in [Scout::start(thread::current()).expect("a thread"), Scout::absent()] {
+            let clock = Arc::new(|| Duration::ZERO);
+            let mut gathering = Gathering { waiting: Box::new(|| 2), scout, patience: Duration::MAX, clock, last: 0 };
+            (0..3).for_each(|_| gathering.wait());
+            assert!(!gathering.scout.is_away());
+        }
+    }
+}
