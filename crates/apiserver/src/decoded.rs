@@ -189,8 +189,9 @@ impl DecodedObjects {
     /// but for its resourceVersion.
     pub(crate) fn announce<'a>(&'a self, kind: &'a Kind, value: &Bytes, object: Value) -> Announced<'a> {
         let replaces = meta::resource_version(&object).parse().ok();
-        // Leases and Events are written far more often than anybody looks at them.
-        let aside = if keys::relaxed(kind) {
+        // Leases and Events are written far more often than anybody looks at them. And nobody has to answer a new object that has no
+        // status: who watches all gets its stored bytes.
+        let aside = if keys::relaxed(kind) || (replaces.is_none() && kind.subresource("status").is_none()) {
             Some(object)
         } else {
             self.lock().coming.insert(place(value), Coming::Waiting(object));
@@ -289,7 +290,7 @@ pub(crate) struct Announced<'a> {
     value: Bytes,
     /// The version that the object had.
     replaces: Option<Revision>,
-    /// The object, of a kind that is not kept.
+    /// The object, where it is not kept.
     aside: Option<Value>,
 }
 
@@ -297,9 +298,19 @@ impl Announced<'_> {
     /// The write has been committed.
     pub(crate) fn stored(mut self, key: &str, revision: Revision) -> Arc<Decoded> {
         let size = self.value.len() + key.len();
-        if let Some(object) = self.aside.take() {
-            return finished(object, revision, size, Some(&self.value));
-        }
+        let decoded = match self.aside.take() {
+            Some(object) => finished(object, revision, size, Some(&self.value)),
+            None => self.keep(key, revision, size),
+        };
+        // Decoding costs as much as the write, so that development builds do it for some.
+        debug_assert!(
+            !revision.is_multiple_of(CHECKED_REVISIONS) || keys::relaxed(self.kind) || self.decode(key, revision) == decoded.object,
+            "what is remembered of {key} is not what is stored"
+        );
+        decoded
+    }
+
+    fn keep(&self, key: &str, revision: Revision, size: usize) -> Arc<Decoded> {
         let mut kept = self.objects.lock();
         let coming = kept.coming.remove(&place(&self.value));
         let decoded = match coming {
@@ -312,11 +323,6 @@ impl Announced<'_> {
         let replaced = self.replaces.and_then(|revision| kept.replace((revision, key_of_all, self.kind.group)));
         drop(kept);
         drop((dropped, replaced));
-        // Decoding costs as much as the write, so that development builds do it for some.
-        debug_assert!(
-            !revision.is_multiple_of(CHECKED_REVISIONS) || self.decode(key, revision) == decoded.object,
-            "what is remembered of {key} is not what is stored"
-        );
         decoded
     }
 
@@ -403,6 +409,15 @@ mod tests {
         let gone = objects.last(kind, &after, &change, Timestamp::UNIX_EPOCH).unwrap();
         assert_eq!((&gone.object["data"], &gone.object["metadata"]["resourceVersion"]), (&new.object["data"], &json!("3")));
         assert!(Arc::ptr_eq(&gone, &objects.last(kind, &after, &change, Timestamp::UNIX_EPOCH).unwrap()));
+    }
+
+    #[test]
+    fn a_new_object_is_kept_if_somebody_will_write_its_status() {
+        for (plural, is_kept) in [("configmaps", false), ("events", false), ("pods", true)] {
+            let (kind, objects, written) = (kinds::by_resource("", "v1", plural).unwrap(), DecodedObjects::default(), entry(7, 10));
+            let answer = objects.announce(kind, &written.value, json!({"metadata": {"name": "a"}})).stored(&written.key, 7);
+            assert_eq!((meta::resource_version(&answer.object), objects.known(kind, &written).is_some()), ("7", is_kept), "{plural}");
+        }
     }
 
     #[test]
