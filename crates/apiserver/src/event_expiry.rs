@@ -1,6 +1,7 @@
-//! Events are forgotten after a while (as upstream's `--event-ttl`), and sooner when there are very many.
+//! Events are forgotten after a while (as upstream's `--event-ttl`), and sooner when there are very many: first those about what was
+//! deleted.
 //!
-//! In: the store and the present instant. Out: expired Events deleted. Never: another kind; a clock of its own.
+//! In: the store and the present instant. Out: expired Events deleted. Never: deletes another kind; a clock of its own.
 
 use std::{
     collections::BTreeMap,
@@ -11,6 +12,7 @@ use std::{
 use futures::future::join_all;
 use jiff::Timestamp;
 use piecework_api::kinds;
+use piecework_json::fields_of;
 use piecework_store::{Entry, Error as StoreError, Expect, Op, Transaction};
 use serde::Deserialize;
 
@@ -22,6 +24,9 @@ pub const EVENT_TIME_TO_LIVE: Duration = Duration::from_secs(3600);
 pub const EVENT_EXPIRY_INTERVAL: Duration = Duration::from_secs(30);
 /// Most Events that outlive such a look; the namespaces with the most lose those that were written longest ago.
 pub const EVENTS_KEPT: usize = 5000;
+/// Most of those that are about objects which were deleted. Nothing else would be left of a hundred thousand Jobs, and they would push out
+/// what is told of the Jobs that are there.
+pub const EVENTS_OF_DELETED_KEPT: usize = 1000;
 /// Once so many Events were found young enough, those that were written later are not looked at.
 pub const EVENTS_LOOKED_AT: usize = 500;
 
@@ -43,9 +48,14 @@ pub(crate) fn spawn(state: &Arc<State>) {
 pub(crate) async fn expire(state: &State, now: Timestamp) -> Outcome<usize> {
     let Some(kind) = kinds::by_kind("v1", "Event") else { return Ok(0) };
     let prefix = keys::collection(kind, None);
-    let mut events = state.store.list(&prefix, None, 0, None).await?.entries;
-    events.sort_unstable_by_key(|entry| entry.mod_revision);
-    let (surplus, rest) = part_surplus(events, &prefix);
+    let events = state.store.list(&prefix, None, 0, None).await?.entries;
+    let are_many = events.len() > EVENTS_OF_DELETED_KEPT;
+    let is_deleted = |event: &Entry| are_many && involved_key(&event.value).is_some_and(|key| state.store.size(&key) == 0);
+    let (of_deleted, mut events): (Vec<_>, Vec<_>) = events.into_iter().partition(is_deleted);
+    let (mut surplus, of_deleted) = part_surplus(of_deleted, &prefix, EVENTS_OF_DELETED_KEPT);
+    events.extend(of_deleted);
+    let (more, rest) = part_surplus(events, &prefix, EVENTS_KEPT);
+    surplus.extend(more);
     let too_many = surplus.len();
     let (mut deletions, mut young) = (Vec::new(), 0);
     for (number, entry) in surplus.into_iter().chain(rest).enumerate() {
@@ -72,9 +82,10 @@ pub(crate) async fn expire(state: &State, now: Timestamp) -> Outcome<usize> {
     Ok(deleted)
 }
 
-/// Those that are too many, and the rest. `events`: the oldest first. Nobody's Events go because another namespace has many.
-fn part_surplus(events: Vec<Entry>, prefix: &str) -> (Vec<Entry>, Vec<Entry>) {
-    if events.len() <= EVENTS_KEPT {
+/// Those that are too many, and the rest, each the oldest first. Nobody's Events go because another namespace has many.
+fn part_surplus(mut events: Vec<Entry>, prefix: &str, most: usize) -> (Vec<Entry>, Vec<Entry>) {
+    events.sort_unstable_by_key(|entry| entry.mod_revision);
+    if events.len() <= most {
         return (Vec::new(), events);
     }
     let namespace = |entry: &Entry| {
@@ -85,7 +96,7 @@ fn part_surplus(events: Vec<Entry>, prefix: &str) -> (Vec<Entry>, Vec<Entry>) {
     for event in &events {
         *left.entry(namespace(event)).or_default() += 1;
     }
-    let share = share(left.values().copied().collect());
+    let share = share(left.values().copied().collect(), most);
     events.into_iter().partition(|event| {
         let left = left.entry(namespace(event)).or_default();
         let surplus = *left > share;
@@ -95,9 +106,8 @@ fn part_surplus(events: Vec<Entry>, prefix: &str) -> (Vec<Entry>, Vec<Entry>) {
 }
 
 /// How many each namespace may keep. `counts`: how many each has. What those with few leave free is for the others.
-fn share(mut counts: Vec<usize>) -> usize {
+fn share(mut counts: Vec<usize>, mut room: usize) -> usize {
     counts.sort_unstable();
-    let mut room = EVENTS_KEPT;
     for (number, count) in counts.iter().enumerate() {
         let share = room / (counts.len() - number);
         if *count > share {
@@ -106,6 +116,21 @@ fn share(mut counts: Vec<usize>) -> usize {
         room -= count;
     }
     usize::MAX
+}
+
+/// The key of the object that a stored Event is about. None: it names no object of a kind that is served.
+fn involved_key(stored: &[u8]) -> Option<String> {
+    #[derive(Deserialize)]
+    #[serde(rename_all = "camelCase")]
+    struct Reference<'a> {
+        api_version: &'a str,
+        kind: &'a str,
+        namespace: Option<&'a str>,
+        name: &'a str,
+    }
+    let (_, text) = fields_of(str::from_utf8(stored).ok()?).find(|(name, _)| *name == "involvedObject")?;
+    let Reference { api_version, kind, namespace, name } = serde_json::from_str(text).ok()?;
+    Some(keys::object(kinds::by_kind(api_version, kind)?, namespace, name))
 }
 
 /// What is read of a stored Event. Hundreds are looked at each time, also by a server that has nothing to do.
@@ -143,7 +168,32 @@ fn expired(stored: &[u8], now: Timestamp) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use piecework_json::json;
+
     use super::*;
+    use crate::tests::{CONFIGMAPS, configmap, server};
+
+    #[tokio::test]
+    async fn only_the_newest_are_kept_of_what_was_deleted() {
+        const EVENTS: &str = "/api/v1/namespaces/default/events";
+        let server = server().await;
+        for name in ["stays", "goes"] {
+            server.post(CONFIGMAPS, &configmap(name, json!({}))).await.expect(201);
+        }
+        let oldest = [("ConfigMap", "stays"), ("Unknown", "foreign")];
+        let many = std::iter::repeat_n(("ConfigMap", "goes"), EVENTS_OF_DELETED_KEPT + 2);
+        for (number, (kind, name)) in oldest.into_iter().chain(many).enumerate() {
+            let about = json!({"apiVersion": "v1", "kind": kind, "namespace": "default", "name": name});
+            server.post(EVENTS, &json!({"metadata": {"name": format!("e{number}")}, "involvedObject": about})).await.expect(201);
+        }
+        let state = &server.api.state;
+        assert_eq!(expire(state, state.now()).await.ok(), Some(0));
+        server.delete(&format!("{CONFIGMAPS}/goes"), None).await.expect(200);
+        assert_eq!(expire(state, state.now()).await.ok(), Some(2));
+        for (number, code) in [200, 200, 404, 404, 200].into_iter().enumerate() {
+            server.get(&format!("{EVENTS}/e{number}")).await.expect(code);
+        }
+    }
 
     #[test]
     fn the_busiest_namespace_loses_its_oldest() {
@@ -155,12 +205,12 @@ mod tests {
         };
         let quiet = (0..10).map(|revision| ("quiet", revision));
         let busy = (10..10 + 2 * EVENTS_KEPT).map(|revision| ("busy", revision));
-        let (surplus, rest) = part_surplus(quiet.chain(busy).map(event).collect(), "/core/events/");
+        let (surplus, rest) = part_surplus(quiet.chain(busy).map(event).collect(), "/core/events/", EVENTS_KEPT);
         assert_eq!((surplus.len(), rest.len()), (EVENTS_KEPT + 10, EVENTS_KEPT));
         assert!(surplus.iter().all(|event| event.key.contains("/busy/")));
         assert_eq!(surplus.last().map(|event| &*event.key), Some(format!("/core/events/busy/{}", EVENTS_KEPT + 19)).as_deref());
         let some = (0..EVENTS_KEPT).map(|revision| ("busy", revision)).map(event).collect();
-        assert!(part_surplus(some, "/core/events/").0.is_empty());
+        assert!(part_surplus(some, "/core/events/", EVENTS_KEPT).0.is_empty());
     }
 
     #[test]
@@ -190,7 +240,7 @@ mod tests {
             (vec![1; EVENTS_KEPT + 1], 1),
         ];
         for (counts, expected) in cases {
-            assert_eq!(share(counts), expected);
+            assert_eq!(share(counts, EVENTS_KEPT), expected);
         }
     }
 }
