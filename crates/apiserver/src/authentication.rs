@@ -1,8 +1,8 @@
 //! Who asks (spec/api.md 7).
 //!
 //! In: the verified client certificate of a connection, a bearer token, or an identity set by this process. Out: an `Identity`; nobody is
-//! `system:anonymous`. Never: an identity taken from a path, a body, or a header other than a token that verifies; the request extensions
-//! read here are set only by `serve` and `in_process`.
+//! `system:anonymous`. Never: an identity taken from a path, a body, or a header other than a token that verifies. Only `serve` and
+//! `in_process` vouch for one.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -78,10 +78,6 @@ impl Identity {
     }
 }
 
-/// The extension under which a request carries its identity. Private, so that only this crate can make one.
-#[derive(Debug, Clone)]
-pub(crate) struct Caller(pub(crate) Arc<Identity>);
-
 /// CN is the user, every O a group. None when the certificate has no CN.
 pub(crate) fn from_certificate(der: &[u8]) -> Option<Identity> {
     let (_, certificate) = X509Certificate::from_der(der).ok()?;
@@ -101,8 +97,8 @@ pub(crate) fn end_of_certificate(der: &[u8]) -> Option<i64> {
 
 /// Who sent a request: the certificate or this process if they say so, else a bearer token, else nobody. 401 for a token that does not
 /// hold.
-pub(crate) async fn authenticate(state: &State, vouched: Option<Caller>, headers: &HeaderMap) -> Outcome<Arc<Identity>> {
-    if let Some(Caller(identity)) = vouched {
+pub(crate) async fn authenticate(state: &State, vouched: Option<Arc<Identity>>, headers: &HeaderMap) -> Outcome<Arc<Identity>> {
+    if let Some(identity) = vouched {
         return Ok(identity);
     }
     let Some(token) = bearer(headers) else { return Ok(Identity::anonymous().into()) };

@@ -15,7 +15,7 @@ use tokio::sync::Notify;
 /// A user and one of its programs, by the names of `fairness`.
 pub(crate) type Holder = [u64; 2];
 
-/// Set on requests that came over a socket. A handle; clones are the same connection.
+/// Of requests that came over a socket. A handle; clones are the same connection.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Connection(Arc<Shared>);
 

@@ -254,10 +254,9 @@ mod tests {
 
     use super::*;
     use crate::{
-        authentication::Caller,
         query::Query,
         request::handle,
-        state::Peer,
+        state::{Origin, State},
         tests::{CONFIGMAPS, request, server, version_of},
     };
 
@@ -265,11 +264,10 @@ mod tests {
         ([127, 0, 0, 1], port).into()
     }
 
-    fn of_client(method: &str, path: &str, body: &str) -> http::Request<Body> {
-        let mut request = request(method, path, &[], body.to_owned());
-        request.extensions_mut().insert(Peer(client(1)));
-        request.extensions_mut().insert(Caller(Arc::new(Identity::new("admin", &["system:masters"]))));
-        request
+    async fn ask_as_client(state: &Arc<State>, method: &str, path: &str, body: &str) -> Response<Body> {
+        let caller = Some(Arc::new(Identity::new("admin", &["system:masters"])));
+        let origin = Origin { caller, peer: Some(client(1)), ..Origin::default() };
+        handle(Arc::clone(state), origin, request(method, path, &[], body.to_owned())).await
     }
 
     fn all_of(seats: &Seats) -> Vec<Seat> {
@@ -348,7 +346,7 @@ mod tests {
         for (which, seats) in [("lists", large_lists), ("objects", large_objects), ("deletions", large_deletions)] {
             let _taken = all_of(seats);
             for (method, path, body, needed) in &rows {
-                let code = handle(server.api.state.clone(), of_client(method, path, body)).await.status();
+                let code = ask_as_client(&server.api.state, method, path, body).await.status();
                 assert!(if *needed == which { code == 429 } else { code.is_success() }, "{method} {path} without {which}: {code}");
             }
         }
@@ -361,8 +359,8 @@ mod tests {
         let version = version_of(&server.post(CONFIGMAPS, &large("past")).await.expect(201));
         let taken = all_of(&server.api.state.fairness.catching_up);
         let watch = async |after| {
-            let request = of_client("GET", &format!("{CONFIGMAPS}?watch=true&resourceVersion={after}"), "");
-            handle(server.api.state.clone(), request).await.into_body().into_data_stream()
+            let path = format!("{CONFIGMAPS}?watch=true&resourceVersion={after}");
+            ask_as_client(&server.api.state, "GET", &path, "").await.into_body().into_data_stream()
         };
         let (mut behind, mut up_to_date) = (watch(version - 1).await, watch(version).await);
         server.post(CONFIGMAPS, &large("present")).await.expect(201);

@@ -17,6 +17,8 @@ use crate::{
     tokens,
 };
 
+/// What the names of all these headers begin with.
+const ALL: &str = "impersonate-";
 const USER: &str = "impersonate-user";
 const GROUP: &str = "impersonate-group";
 const UID: &str = "impersonate-uid";
@@ -37,6 +39,9 @@ pub(crate) async fn apply(state: &State, caller: &Identity, headers: &HeaderMap)
 
 /// What the headers say, if they say anything.
 fn requested(headers: &HeaderMap) -> Outcome<Option<Identity>> {
+    if !headers.keys().any(|name| name.as_str().starts_with(ALL)) {
+        return Ok(None);
+    }
     let mut extra: BTreeMap<String, Vec<String>> = BTreeMap::new();
     for (name, value) in headers.iter() {
         if let Some(key) = name.as_str().strip_prefix(EXTRA) {

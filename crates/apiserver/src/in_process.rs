@@ -13,9 +13,9 @@ use tokio_util::task::AbortOnDropHandle;
 use tower::Service;
 
 use crate::{
-    authentication::Caller,
+    authentication::Identity,
     request,
-    state::{Peer, State, Stop},
+    state::{Origin, State},
 };
 
 /// Cheap to clone: pass it to `kube::Client::new(service, "default")`.
@@ -23,18 +23,12 @@ use crate::{
 pub struct InProcess {
     pub(crate) state: Arc<State>,
     /// Nobody vouches for the caller where there is none.
-    pub(crate) caller: Option<Caller>,
+    pub(crate) caller: Option<Arc<Identity>>,
 }
 
 impl InProcess {
-    pub(crate) fn handle(&self, mut request: Request<Body>) -> impl Future<Output = Response<Body>> + Send + 'static + use<> {
-        request.extensions_mut().remove::<Caller>();
-        request.extensions_mut().remove::<Stop>();
-        request.extensions_mut().remove::<Peer>();
-        if let Some(caller) = self.caller.clone() {
-            request.extensions_mut().insert(caller);
-        }
-        request::handle(self.state.clone(), request)
+    pub(crate) fn handle(&self, request: Request<Body>) -> impl Future<Output = Response<Body>> + Send + 'static + use<> {
+        request::handle(self.state.clone(), Origin { caller: self.caller.clone(), ..Origin::default() }, request)
     }
 }
 

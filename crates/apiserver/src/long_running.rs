@@ -128,9 +128,9 @@ impl Drop for Open {
 mod tests {
     use super::*;
     use crate::{
-        authentication::{Caller, Identity},
+        authentication::Identity,
         request::handle,
-        state::Stop,
+        state::{Origin, Stop},
         tests::{CONFIGMAPS, PODS, pod, request, server},
         waiting_bodies::sender,
     };
@@ -155,17 +155,13 @@ mod tests {
         server.post(PODS, &pod("p")).await.expect(201);
         let (state, user) = (&server.api.state, Arc::new(Identity::new("admin", &["system:masters"])));
         let (_stop, stopping) = tokio::sync::watch::channel(false);
+        let origin = Origin { caller: Some(Arc::clone(&user)), stop: Some(Stop(stopping)), ..Origin::default() };
         let rows = [
             (&state.watches, OPEN_WATCHES, format!("{CONFIGMAPS}?watch=1"), 200),
             (&state.streams, OPEN_STREAMS, format!("{PODS}/p/log"), 204),
         ];
         for (among, most, path, code) in rows {
-            let ask = || {
-                let mut request = request("GET", &path, &[], Body::empty());
-                request.extensions_mut().insert(Stop(stopping.clone()));
-                request.extensions_mut().insert(Caller(Arc::clone(&user)));
-                handle(Arc::clone(state), request)
-            };
+            let ask = || handle(Arc::clone(state), origin.clone(), request("GET", &path, &[], Body::empty()));
             let _others = open(among, [sender(&user), 0], most - 1, most);
             let last = ask().await;
             assert_eq!([last.status(), ask().await.status()], [code, 429], "{path}");

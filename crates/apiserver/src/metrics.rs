@@ -33,13 +33,13 @@ struct Histogram {
 
 #[derive(Debug, Default)]
 struct Observed {
-    requests: BTreeMap<(Labels, u16), u64>,
-    durations: BTreeMap<Labels, Histogram>,
+    by_code: BTreeMap<u16, u64>,
+    durations: Histogram,
 }
 
 /// The counters of one server.
 #[derive(Debug, Default)]
-pub(crate) struct Metrics(Mutex<Observed>);
+pub(crate) struct Metrics(Mutex<BTreeMap<Labels, Observed>>);
 
 fn labels(target: &Target, verb: Verb) -> Labels {
     match target {
@@ -72,8 +72,8 @@ impl Metrics {
     pub(crate) fn observe(&self, target: &Target, verb: Verb, code: u16, elapsed: Duration) {
         let labels = labels(target, verb);
         let mut observed = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        *observed.requests.entry((labels.clone(), code)).or_default() += 1;
-        let histogram = observed.durations.entry(labels).or_default();
+        let Observed { by_code, durations: histogram } = observed.entry(labels).or_default();
+        *by_code.entry(code).or_default() += 1;
         let seconds = elapsed.as_secs_f64();
         histogram.count += 1;
         histogram.seconds += seconds;
@@ -87,12 +87,14 @@ impl Metrics {
         let observed = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let mut out = String::new();
         out.push_str("# HELP apiserver_request_total Requests by verb, resource and code.\n# TYPE apiserver_request_total counter\n");
-        for ((labels, code), count) in &observed.requests {
-            let _ = writeln!(out, "apiserver_request_total{{{},code=\"{code}\"}} {count}", labels.text());
+        for (labels, Observed { by_code, .. }) in &*observed {
+            for (code, count) in by_code {
+                let _ = writeln!(out, "apiserver_request_total{{{},code=\"{code}\"}} {count}", labels.text());
+            }
         }
         out.push_str("# HELP apiserver_request_duration_seconds Time until the response head, by verb and resource.\n");
         out.push_str("# TYPE apiserver_request_duration_seconds histogram\n");
-        for (labels, histogram) in &observed.durations {
+        for (labels, Observed { durations: histogram, .. }) in &*observed {
             let labels = labels.text();
             for (bucket, bound) in histogram.buckets.iter().zip(BOUNDS) {
                 let _ = writeln!(out, "apiserver_request_duration_seconds_bucket{{{labels},le=\"{bound}\"}} {bucket}");

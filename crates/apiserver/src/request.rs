@@ -1,6 +1,6 @@
 //! One request from head to answer.
 //!
-//! In: an HTTP request whose caller was set by this crate. Out: always a response. Never: a dropped connection: a panic becomes 500, a
+//! In: an HTTP request and where it comes from. Out: always a response. Never: a dropped connection: a panic becomes 500, a
 //! request that takes too long 504.
 
 use std::{
@@ -18,7 +18,7 @@ use tokio::time::Instant;
 use crate::{
     aside,
     audit::{self, Finished},
-    authentication::{self, Caller},
+    authentication::{self, Identity},
     authorization, binding, body, capacity, compression, create, deadline, delete, discovery, eviction,
     failure::{Failure, Outcome},
     get, health, impersonation, indentation, list, log, openapi, patch,
@@ -26,7 +26,7 @@ use crate::{
     proxy,
     query::Query,
     respond, reviews,
-    state::{Exchange, Peer, State},
+    state::{Exchange, Origin, State},
     streams, tokens, unread,
     update::{self, Part},
     verb::{self, Verb},
@@ -106,7 +106,7 @@ impl Drop for Audited {
     }
 }
 
-pub(crate) async fn handle(state: Arc<State>, request: Request<Body>) -> Response<Body> {
+pub(crate) async fn handle(state: Arc<State>, origin: Origin, request: Request<Body>) -> Response<Body> {
     let began = Instant::now();
     let received = state.audit.get().map(|_| state.now());
     let (mut parts, body) = request.into_parts();
@@ -114,7 +114,7 @@ pub(crate) async fn handle(state: Arc<State>, request: Request<Body>) -> Respons
     let mut query = Query::parse(parts.uri.query());
     let asked = Asked::read(parts.method, parts.uri, &mut query);
     let id = audit_id(&state, &parts.headers);
-    let vouched = parts.extensions.remove::<Caller>();
+    let Origin { caller: vouched, peer, connection, stop } = origin;
     let exchange = Exchange {
         state: state.clone(),
         caller: Arc::default(),
@@ -122,10 +122,10 @@ pub(crate) async fn handle(state: Arc<State>, request: Request<Body>) -> Respons
         reason: None,
         headers: parts.headers,
         query,
-        stop: parts.extensions.remove(),
+        stop,
         upgrade: parts.extensions.remove(),
-        peer: parts.extensions.remove::<Peer>().map(|peer| peer.0),
-        connection: parts.extensions.remove(),
+        peer,
+        connection,
         heavy: None,
         seat: OnceLock::new(),
     };
@@ -159,7 +159,7 @@ pub(crate) async fn handle(state: Arc<State>, request: Request<Body>) -> Respons
 }
 
 /// What comes of the request in the time that it may take.
-async fn outcome(exchange: &mut Exchange, vouched: Option<Caller>, asked: &Asked, body: Body) -> Outcome<Response<Body>> {
+async fn outcome(exchange: &mut Exchange, vouched: Option<Arc<Identity>>, asked: &Asked, body: Body) -> Outcome<Response<Body>> {
     let limit = deadline::of(&exchange.query);
     // In a box: it has room for every kind of request, and each future around it would hold it twice and move it once more.
     let work = AssertUnwindSafe(aside::run(Box::pin(dispatch(exchange, vouched, asked, body)))).catch_unwind();
@@ -179,13 +179,13 @@ async fn outcome(exchange: &mut Exchange, vouched: Option<Caller>, asked: &Asked
 
 /// The client's `Audit-ID`, or a new one.
 fn audit_id(state: &State, headers: &http::HeaderMap) -> HeaderValue {
-    match headers.get("audit-id") {
+    match headers.get(respond::AUDIT_ID) {
         Some(sent) if !sent.is_empty() && sent.len() <= MAX_AUDIT_ID_BYTES => sent.clone(),
         _ => HeaderValue::from_str(&state.identifiers.uid()).unwrap_or(HeaderValue::from_static("-")),
     }
 }
 
-async fn dispatch(exchange: &mut Exchange, vouched: Option<Caller>, asked: &Asked, body: Body) -> Outcome<Response<Body>> {
+async fn dispatch(exchange: &mut Exchange, vouched: Option<Arc<Identity>>, asked: &Asked, body: Body) -> Outcome<Response<Body>> {
     let Asked { method, uri, target, verb } = asked;
     let (path, verb) = (uri.path(), *verb);
     authentication::take_protocol_token(&mut exchange.headers);

@@ -24,6 +24,8 @@ pub const MAX_WARNINGS: usize = 50;
 /// Most bytes of one warning's text.
 pub const MAX_WARNING_BYTES: usize = 1024;
 
+pub(crate) const AUDIT_ID: HeaderName = HeaderName::from_static("audit-id");
+
 /// An answer that a handler made: a JSON value with a code, and warnings.
 #[derive(Debug)]
 pub(crate) struct Answer {
@@ -166,7 +168,7 @@ pub(crate) fn head_only(response: &mut Response<Body>) {
 
 /// Headers that every response carries.
 pub(crate) fn decorate(headers: &mut HeaderMap, audit_id: HeaderValue) {
-    headers.insert(HeaderName::from_static("audit-id"), audit_id);
+    headers.insert(AUDIT_ID, audit_id);
     headers.entry(header::CACHE_CONTROL).or_insert(HeaderValue::from_static("no-cache, private"));
 }
 

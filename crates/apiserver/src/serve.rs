@@ -3,11 +3,15 @@
 //! In: a bound listener. Out: requests with the identity of the connection's certificate. Never: one connection that holds up another; an
 //! open watch after shutdown.
 
-use std::{io, sync::Arc, time::Duration};
+use std::{convert::Infallible, io, net::SocketAddr, sync::Arc, time::Duration};
 
 use axum::body::Body;
-use futures::FutureExt;
-use http::Request;
+use futures::{
+    FutureExt, StreamExt,
+    future::{Either, select},
+    stream::FuturesUnordered,
+};
+use http::{Request, Response};
 use hyper::{body::Incoming, service::service_fn};
 use hyper_util::{
     rt::{TokioExecutor, TokioIo, TokioTimer},
@@ -23,13 +27,13 @@ use tokio::{
 use tokio_rustls::TlsAcceptor;
 
 use crate::{
-    authentication::{self, Caller},
+    authentication::{self, Identity},
     connections::{Connection, Connections},
     intake::Intake,
     keepalive,
     refusal_pacing::Refusals,
     request, respond,
-    state::{Peer, State, Stop},
+    state::{Origin, State, Stop},
 };
 
 /// How long a TLS handshake may take to begin, and then from its turn on.
@@ -77,7 +81,7 @@ pub(crate) async fn serve(
             accepted = listener.accept(), if tasks.len() < most_connections + leaving => match accepted {
                 Ok((stream, peer)) => {
                     let (number, own) = connections.add(peer.ip(), most_connections);
-                    let served = connection(state.clone(), (acceptor.clone(), intake.clone()), (stream, Peer(peer), own), stopping.clone());
+                    let served = connection(state.clone(), (acceptor.clone(), intake.clone()), (stream, peer, own), stopping.clone());
                     tasks.spawn(served.map(move |()| number));
                 }
                 Err(error) => {
@@ -99,7 +103,7 @@ pub(crate) async fn serve(
 async fn connection(
     state: Arc<State>,
     (acceptor, intake): (TlsAcceptor, Intake),
-    (stream, peer, own): (TcpStream, Peer, Connection),
+    (stream, peer, own): (TcpStream, SocketAddr, Connection),
     mut stopping: watch::Receiver<bool>,
 ) {
     // Events of a watch are small and must not wait for each other.
@@ -108,7 +112,7 @@ async fn connection(
     let handshake = async {
         // Its turn is for when there is something to work on, and how long that takes to come is not the client's fault.
         timeout(HANDSHAKE_TIMEOUT, stream.readable()).await??;
-        intake.handshake(peer.0).await;
+        intake.handshake(peer).await;
         timeout(HANDSHAKE_TIMEOUT, acceptor.accept(stream)).await?
     };
     let handshake = tokio::select! {
@@ -128,41 +132,21 @@ async fn connection(
     // back until then, as kube-rs does, would send their first request as late.
     let _ = socket2::SockRef::from(stream.get_ref().0).set_tcp_quickack(true);
     let certificate = stream.get_ref().1.peer_certificates().and_then(|chain| chain.first());
-    let caller = certificate
-        .and_then(|certificate| authentication::from_certificate(certificate))
-        .map(|identity| Caller(Arc::new(identity.known())));
-    // The handshake has looked at its dates, but a connection may last longer.
-    let ends = certificate.and_then(|certificate| authentication::end_of_certificate(certificate));
-    let stop = Stop(stopping.clone());
-    let refusals = Arc::new(Refusals::default());
-    let of_requests = own.clone();
-    let service = service_fn(move |request: Request<Incoming>| {
-        let (intake, own) = (intake.clone(), of_requests.clone());
-        let (state, caller, mut stop, refusals) = (state.clone(), caller.clone(), stop.clone(), refusals.clone());
-        async move {
-            let came = Instant::now();
-            if ends.is_some_and(|ends| state.now().as_second() > ends) {
-                // Who has a new one shows it with the next connection.
-                own.displace();
-                return Ok(respond::failure(&Status::unauthorized().into(), request.headers()));
-            }
-            let mut request = request.map(Body::new);
-            let certified = caller.as_ref().map(|caller| &*caller.0);
-            intake.request(certified, peer.0, request.headers(), &own).await;
-            request.extensions_mut().insert(own);
-            if let Some(caller) = caller {
-                request.extensions_mut().insert(caller);
-            }
-            request.extensions_mut().insert(stop.clone());
-            request.extensions_mut().insert(peer);
-            let response = request::handle(state, request).await;
-            if let Some(turn) = refusals.turn(&response, came) {
-                // Or sooner, when the server ends.
-                let _ = tokio::time::timeout_at(turn, turned_true(&mut stop.0)).await;
-            }
-            Ok::<_, std::convert::Infallible>(response)
-        }
+    let caller =
+        certificate.and_then(|certificate| authentication::from_certificate(certificate)).map(|identity| Arc::new(identity.known()));
+    let certificate_end = certificate.and_then(|certificate| authentication::end_of_certificate(certificate));
+    let requests = Arc::new(Requests {
+        state,
+        intake,
+        caller,
+        certificate_end,
+        peer,
+        connection: own.clone(),
+        stop: Stop(stopping.clone()),
+        refusals: Refusals::default(),
     });
+    // In a box: hyper moves it several times.
+    let service = service_fn(move |request| Box::pin(Arc::clone(&requests).answer(request)));
     let mut builder = auto::Builder::new(TokioExecutor::new());
     builder.http1().timer(TokioTimer::new()).header_read_timeout(HEADER_READ_TIMEOUT).max_buf_size(MAX_HEADER_BYTES);
     builder
@@ -173,22 +157,66 @@ async fn connection(
         .keep_alive_interval(HTTP2_PING_INTERVAL);
     let served = builder.serve_connection_with_upgrades(TokioIo::new(stream), service);
     tokio::pin!(served);
-    let ended = tokio::select! {
-        biased;
-        result = served.as_mut() => Some(result),
-        () = own.hung_up() => return,
-        () = own.displaced() => None,
-        () = turned_true(&mut stopping) => None,
+    let ending = async {
+        tokio::select! {
+            biased;
+            () = own.hung_up() => Ending::AtOnce,
+            () = own.displaced() => Ending::AfterRequests,
+            () = turned_true(&mut stopping) => Ending::AfterRequests,
+        }
     };
-    let ended = match ended {
-        Some(result) => Ok(result),
-        None => {
+    // So it is polled only when it was woken itself, and not whenever a request was.
+    let mut ending = FuturesUnordered::from_iter([ending]);
+    let ended = match select(served.as_mut(), ending.select_next_some()).await {
+        Either::Left((result, _)) => Ok(result),
+        Either::Right((Ending::AtOnce, _)) => return,
+        Either::Right((Ending::AfterRequests, _)) => {
             served.as_mut().graceful_shutdown();
             timeout(SHUTDOWN_GRACE, served).await
         }
     };
     if let Ok(Err(error)) = ended {
         tracing::debug!(%error, "connection");
+    }
+}
+
+enum Ending {
+    AtOnce,
+    AfterRequests,
+}
+
+/// What the requests of one connection share.
+struct Requests {
+    state: Arc<State>,
+    intake: Intake,
+    /// Whom the certificate names.
+    caller: Option<Arc<Identity>>,
+    /// In seconds since 1970. The handshake has looked at it, but a connection may last longer.
+    certificate_end: Option<i64>,
+    peer: SocketAddr,
+    connection: Connection,
+    stop: Stop,
+    refusals: Refusals,
+}
+
+impl Requests {
+    async fn answer(self: Arc<Self>, request: Request<Incoming>) -> Result<Response<Body>, Infallible> {
+        let Requests { state, intake, caller, certificate_end, peer, connection, stop, refusals } = &*self;
+        let came = Instant::now();
+        if certificate_end.is_some_and(|end| state.now().as_second() > end) {
+            // Who has a new one shows it with the next connection.
+            connection.displace();
+            return Ok(respond::failure(&Status::unauthorized().into(), request.headers()));
+        }
+        let request = request.map(Body::new);
+        intake.request(caller.as_deref(), *peer, request.headers(), connection).await;
+        let origin = Origin { caller: caller.clone(), peer: Some(*peer), connection: Some(connection.clone()), stop: Some(stop.clone()) };
+        let response = request::handle(Arc::clone(state), origin, request).await;
+        if let Some(turn) = refusals.turn(&response, came) {
+            // Or sooner, when the server ends.
+            let _ = tokio::time::timeout_at(turn, turned_true(&mut stop.0.clone())).await;
+        }
+        Ok(response)
     }
 }
 

@@ -14,7 +14,7 @@ use crate::{
     access::{self, Access},
     admission::{NodeLossTolerations, quota_turns::Turns},
     audit::AuditLog,
-    authentication::{Caller, Identity},
+    authentication::Identity,
     bootstrap,
     capacity::MemoryLimit,
     clock::{self, Clock},
@@ -149,12 +149,12 @@ impl ApiServer {
 
     /// For clients in this process: all requests are trusted to come from `identity`.
     pub fn service(&self, identity: Identity) -> InProcess {
-        InProcess { state: self.state.clone(), caller: Some(Caller(Arc::new(identity.known()))) }
+        InProcess { state: self.state.clone(), caller: Some(Arc::new(identity.known())) }
     }
 
     /// The same as a router, to which others can be added.
     pub fn in_process(&self, identity: Identity) -> Router {
-        self.router(Some(Caller(Arc::new(identity.known()))))
+        self.router(Some(Arc::new(identity.known())))
     }
 
     /// The routes for callers nobody vouches for.
@@ -163,7 +163,7 @@ impl ApiServer {
         self.router(None)
     }
 
-    fn router(&self, caller: Option<Caller>) -> Router {
+    fn router(&self, caller: Option<Arc<Identity>>) -> Router {
         let service = InProcess { state: self.state.clone(), caller };
         Router::new().fallback(move |request: Request| service.handle(request))
     }

@@ -94,13 +94,20 @@ impl State {
     }
 }
 
-/// Set on requests that came over a socket: turns true when the listener shuts down, so that watches end cleanly.
+/// Of requests that came over a socket: turns true when the listener shuts down, so that watches end cleanly.
 #[derive(Debug, Clone)]
 pub(crate) struct Stop(pub(crate) watch::Receiver<bool>);
 
-/// Set on requests that came over a socket: where from.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct Peer(pub(crate) SocketAddr);
+/// What the server itself knows of where a request comes from; nothing that the request says. But for the caller, all of it is None for a
+/// request of this process.
+#[derive(Clone, Default)]
+pub(crate) struct Origin {
+    /// Whom the connection's certificate names, or this process vouches for.
+    pub(crate) caller: Option<Arc<Identity>>,
+    pub(crate) peer: Option<SocketAddr>,
+    pub(crate) connection: Option<Connection>,
+    pub(crate) stop: Option<Stop>,
+}
 
 /// One request, without its body.
 pub(crate) struct Exchange {

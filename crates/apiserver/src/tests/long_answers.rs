@@ -6,7 +6,11 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::{access_wire::served, starting::started_again, *};
 use crate::{
-    authentication::Caller, chunks::CHUNK_BYTES, connections::Connection, decoded::DECODED_OBJECT_BYTES, request::handle, state::Stop,
+    chunks::CHUNK_BYTES,
+    connections::Connection,
+    decoded::DECODED_OBJECT_BYTES,
+    request::handle,
+    state::{Origin, Stop},
     unsent::UNSENT_BYTES,
 };
 
@@ -96,10 +100,10 @@ async fn who_does_not_read_makes_room_for_who_does() {
 async fn a_watch_that_was_left_behind_goes_on_while_there_is_history() {
     let server = server_with(EmbeddedOptions { watch_buffer_batches: 2, ..EmbeddedOptions::default() }).await;
     let (_stop, stopping) = tokio::sync::watch::channel(false);
-    let mut request = request("GET", &format!("{CONFIGMAPS}?watch=true"), &[], Body::empty());
-    request.extensions_mut().insert(Stop(stopping));
-    request.extensions_mut().insert(Caller(Arc::new(Identity::new("admin", &["system:masters"]))));
-    let body = handle(server.api.state.clone(), request).await.into_body().into_data_stream();
+    let request = request("GET", &format!("{CONFIGMAPS}?watch=true"), &[], Body::empty());
+    let caller = Some(Arc::new(Identity::new("admin", &["system:masters"])));
+    let origin = Origin { caller, stop: Some(Stop(stopping)), ..Origin::default() };
+    let body = handle(server.api.state.clone(), origin, request).await.into_body().into_data_stream();
     let mut events = Events { framed: false, body, buffer: Vec::new() };
     let create = async |names: std::ops::Range<u32>| {
         for name in names {
