@@ -14,9 +14,9 @@ use mimalloc::MiMalloc;
 #[global_allocator]
 static ALLOCATOR: Allocator = Allocator;
 
-/// Sizes that the C library serves. mimalloc has them in pages of 512 KiB and 4 MiB, for each size and thread, and gives nothing of a page
-/// back while one block of it is in use.
-const MIDDLE_SIZES: RangeInclusive<usize> = (10 << 10) + 1..=512 << 10;
+/// Sizes that the C library serves. mimalloc gives nothing of a page back while one block of it is in use, and has pages for each size and
+/// thread: of 32 KiB (.cargo/config.toml), but for these of 256 KiB and more.
+const MIDDLE_SIZES: RangeInclusive<usize> = (4 << 10) + 1..=512 << 10;
 
 // Of mimalloc's own interface, which the crate shows only in part.
 unsafe extern "C" {
@@ -63,6 +63,15 @@ unsafe impl GlobalAlloc for Allocator {
                 new
             },
         }
+    }
+}
+
+/// For the beginning of the process. The C library would make a heap for every few threads, and [`trim`] reaches the end of the first only.
+pub fn one_heap_for_all_threads() {
+    #[cfg(target_env = "gnu")]
+    // SAFETY: no other thread exists that could allocate meanwhile.
+    unsafe {
+        nix::libc::mallopt(nix::libc::M_ARENA_MAX, 1);
     }
 }
 

@@ -67,6 +67,7 @@ fn main() -> ExitCode {
     }
     allow_open_files();
     idle_memory::without_large_pages();
+    allocator::one_heap_for_all_threads();
     let mut arguments = match arguments::Arguments::try_parse() {
         Ok(arguments) => arguments,
         Err(error) => {

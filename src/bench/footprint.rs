@@ -26,20 +26,26 @@ const DELETED_AT_ONCE: u32 = 2000;
 
 pub async fn run(fleet: &Fleet, options: &JobsOptions) -> anyhow::Result<Vec<Figure>> {
     sleep(REST).await;
-    let before = resident_mebibytes("VmRSS");
+    let what = format!("{} finished Jobs deleted", options.jobs);
+    let before = memory(&what, "before them, server and simulated nodes");
     let mut figures = jobs::many(fleet, options).await?;
     let begun = Instant::now();
     delete_all(fleet.client().await?).await?;
     let deleted = begun.elapsed();
-    let what = format!("{} finished Jobs deleted", options.jobs);
     figures.push(Figure::new(format!("{what}: until their Pods are gone"), deleted.as_secs_f64(), "s"));
-    figures.push(Figure::new(format!("{what}: memory before them, server and simulated nodes"), before, "MiB"));
+    figures.extend(before);
     for (pause, when) in [(REST, "a minute later"), (HISTORY_AGE, "when their history is forgotten")] {
         sleep(pause).await;
-        figures.push(Figure::new(format!("{what}: memory {when}"), resident_mebibytes("VmRSS"), "MiB"));
+        figures.extend(memory(&what, when));
         figures.extend(fleet.store_mebibytes().map(|size| Figure::new(format!("{what}: the store's file {when}"), size, "MiB")));
     }
     Ok(figures)
+}
+
+/// All of it, and without the program's code, of which the kernel maps more on one day than on another.
+fn memory(what: &str, when: &str) -> [Figure; 2] {
+    [("memory", "VmRSS"), ("memory without code", "RssAnon")]
+        .map(|(name, field)| Figure::new(format!("{what}: {name} {when}"), resident_mebibytes(field), "MiB"))
 }
 
 async fn delete_all(client: kube::Client) -> anyhow::Result<()> {
