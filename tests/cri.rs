@@ -174,12 +174,15 @@ spec:
     k.wait("condition=complete", "job/all");
     assert_eq!(k.ok(&["logs", "job/all"]), "blue\nblue\nbegun\n1\n1000\nSeccomp:\t2\n67108864\n");
 
-    // A full log is rotated, and read as one. The container looks at its own files.
-    let much = "seq 300000; until [ -e /logs/*much*/*/0.log.1 ] && [ -s /logs/*much*/*/0.log ]; do echo more; usleep 100000; done";
+    // A full log is rotated, and read as one. The container looks at its own files, until all that it printed is there: Debian's
+    // containerd drops what is still on its way when a container ends (docs/compat.md).
+    let much = "seq 300000; until [ -e /logs/*much*/*/0.log.1 ] && grep -q more /logs/*much*/*/0.log; do echo more; usleep 100000; done";
     k.apply(&fixture::sharing(&data.join("node/logs"), "/logs", &job("much", "", "Never", much)).replace("busybox", "busybox:test"));
     k.wait("condition=complete", "job/much");
     let log = k.ok(&["logs", "job/much"]);
-    assert!(log.lines().take_while(|line| *line != "more").eq((1..=300_000).map(|number| number.to_string())));
+    let lines: Vec<&str> = log.lines().take_while(|line| *line != "more").collect();
+    let right = lines.iter().zip(1..).take_while(|(line, number)| line.parse() == Ok(*number)).count();
+    assert_eq!((right, lines.len()), (300_000, 300_000), "then come {:?}", &lines[right..lines.len().min(right + 3)]);
 
     // Exit codes, termination messages, programs that are not there, retries.
     k.apply(&job("fails", "  backoffLimit: 1\n", "Never", "echo why > /dev/termination-log; exit 3").replace("busybox", "busybox:test"));
