@@ -8,7 +8,7 @@ use k8s_openapi::api::core::v1::PodSpec;
 const ANY_ADDRESS: &str = "0.0.0.0";
 
 /// A port of the node.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct HostPort {
     address: String,
     protocol: String,

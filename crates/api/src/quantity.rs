@@ -5,7 +5,7 @@
 use std::{borrow::Cow, fmt};
 
 /// An amount in billionths (nano) of its unit; finer fractions are rounded up (away from zero), magnitudes are capped at 2^63-1 units.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Quantity {
     pub nano: i128,
 }

@@ -35,7 +35,9 @@ use piecework_reconcile::ownership::{self, ObjectRef};
 use piecework_scheduler::{
     Decision, SCHEDULER_NAME,
     pods::{Placed, Pods},
-    preemption, schedule,
+    preemption,
+    queue::Round,
+    schedule,
 };
 use serde::de::IgnoredAny;
 use serde_json::{Value, json};
@@ -169,12 +171,12 @@ impl Shell {
     async fn round(&mut self) -> Duration {
         let tail_waits_until = self.tail_waits_until.filter(|until| *until > Instant::now());
         let (waiting, placed) = self.look(tail_waits_until.is_some());
-        if waiting.is_empty() {
+        if waiting.pods.is_empty() {
             (self.told, self.untold) = Default::default();
             return limits::UNSCHEDULABLE_RETRY;
         }
-        let (namespaces, claims, budgets) = (self.namespaces.list(), self.storage.look(&waiting), self.budgets.list());
-        let decisions = schedule(&self.nodes.list(), &placed, &waiting, &namespaces, &claims, &budgets);
+        let (namespaces, claims, budgets) = (self.namespaces.list(), self.storage.look(&waiting.pods), self.budgets.list());
+        let decisions = waiting.certain(schedule(&self.nodes.list(), &placed, &waiting.pods, &namespaces, &claims, &budgets));
         let left = decisions.iter().filter(|decision| matches!(decision, Decision::Unschedulable { .. })).count();
         let decisions = self.untold.portion(
             decisions,
@@ -198,7 +200,7 @@ impl Shell {
                 Outcome::Failed => failed = true,
             }
         }
-        if left > limits::QUEUE_HEAD {
+        if left > limits::QUEUE_HEAD && tail_waits_until.is_none() {
             self.tail_waits_until = Some(Instant::now() + limits::QUEUE_TAIL_PAUSE * u32::try_from(left).unwrap_or(u32::MAX));
         }
         let again = tail_waits_until.map_or(limits::UNSCHEDULABLE_RETRY, |until| until.duration_since(Instant::now()));
@@ -210,15 +212,16 @@ impl Shell {
     }
 
     /// Who waits, and, if anybody does, who takes room, both at one moment.
-    fn look(&mut self, only_head: bool) -> (Vec<Arc<Pod>>, Vec<Arc<Placed>>) {
+    fn look(&mut self, only_head: bool) -> (Round, Vec<Arc<Placed>>) {
         let pods = self.pods.lock().unwrap_or_else(PoisonError::into_inner);
         self.assumed.retain(|uid, _| pods.waiting.contains_key(uid));
         if !only_head {
             self.told.retain(|uid, _| pods.waiting.contains_key(uid));
         }
-        let unbound = pods.queue().filter(|pod| !self.assumed.contains_key(ownership::uid(&pod.metadata)));
-        let waiting: Vec<Arc<Pod>> = unbound.take(if only_head { limits::QUEUE_HEAD } else { usize::MAX }).cloned().collect();
-        let placed = if waiting.is_empty() { Vec::new() } else { pods.placed.values().chain(self.assumed.values()).cloned().collect() };
+        let is_unbound = |pod: &Pod| !self.assumed.contains_key(ownership::uid(&pod.metadata));
+        let waiting = if only_head { pods.queue.head(limits::QUEUE_HEAD, is_unbound) } else { pods.queue.whole(is_unbound) };
+        let placed =
+            if waiting.pods.is_empty() { Vec::new() } else { pods.placed.values().chain(self.assumed.values()).cloned().collect() };
         (waiting, placed)
     }
 

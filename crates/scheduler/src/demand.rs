@@ -21,7 +21,7 @@ pub const ASSUMED_CPU_MILLI: i64 = 100;
 /// Bytes of memory assumed for scoring when a Pod asks for none.
 pub const ASSUMED_MEMORY_BYTES: i64 = 200 * 1024 * 1024;
 
-#[derive(Debug, Clone, Default, PartialEq)]
+#[derive(Debug, Clone, Default, PartialEq, Hash)]
 pub struct Demand {
     pub requests: Amounts,
     pub ports: Vec<HostPort>,

@@ -11,6 +11,7 @@ pub mod filter;
 pub mod pod_affinity;
 pub mod pods;
 pub mod preemption;
+pub mod queue;
 pub mod score;
 pub mod spread;
 pub mod taint;
@@ -86,7 +87,7 @@ pub fn schedule(
         }
     }
     let mut queue: Vec<&Arc<Pod>> = pending.iter().filter(|pod| waits(pod)).collect();
-    queue.sort_by_cached_key(|pod| pods::Position::of(pod));
+    queue.sort_by_cached_key(|pod| queue::Position::of(pod));
     let (mut volumes, mut chosen) = (BTreeSet::new(), BTreeSet::new());
     let mut search = preemption::Search::new(budgets, namespaces);
     let decisions = queue.into_iter().filter_map(|pod| {

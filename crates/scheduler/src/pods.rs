@@ -3,10 +3,10 @@
 //! In: each Pod as it changes. Out: what looking at all Pods anew would give, without the work. Never: a Pod that has ended; an old
 //! version.
 
-use crate::{demand::Demand, preemption, waits};
-use k8s_openapi::{api::core::v1::Pod, apimachinery::pkg::apis::meta::v1::Time};
+use crate::{demand::Demand, queue::Queue, waits};
+use k8s_openapi::api::core::v1::Pod;
 use piecework_api::pod::{has_ended, node as node_of};
-use std::{cmp::Reverse, collections::BTreeMap, sync::Arc};
+use std::{collections::BTreeMap, sync::Arc};
 
 /// A Pod that takes room.
 #[derive(Debug, Clone, PartialEq)]
@@ -29,48 +29,19 @@ impl Placed {
     }
 }
 
-/// Where a Pod stands in the queue: the first field that differs decides.
-#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Position {
-    priority: Reverse<i32>,
-    created: Option<Time>,
-    namespace: Option<String>,
-    /// Times have whole seconds. Of an Indexed Job's Pods that came together, the shorter names have the lower indexes.
-    name: Option<(usize, String)>,
-    uid: Option<String>,
-}
-
-impl Position {
-    pub(crate) fn of(pod: &Pod) -> Self {
-        let meta = &pod.metadata;
-        Position {
-            priority: Reverse(preemption::priority(pod)),
-            created: meta.creation_timestamp.clone(),
-            namespace: meta.namespace.clone(),
-            name: meta.name.clone().map(|name| (name.len(), name)),
-            uid: meta.uid.clone(),
-        }
-    }
-}
-
 /// By UID.
 #[derive(Debug, Default, PartialEq)]
 pub struct Pods {
     pub waiting: BTreeMap<String, Arc<Pod>>,
     pub placed: BTreeMap<String, Arc<Placed>>,
     /// Those that wait, once more.
-    queue: BTreeMap<Position, Arc<Pod>>,
+    pub queue: Queue,
 }
 
 impl Pods {
-    /// Those that wait, in the order in which they are decided. What is decided of the first ones does not depend on the rest.
-    pub fn queue(&self) -> impl Iterator<Item = &Arc<Pod>> {
-        self.queue.values()
-    }
-
     fn leave_queue(&mut self, pod: &Pod) {
         if let Some(known) = self.waiting.get(uid(pod)) {
-            self.queue.remove(&Position::of(known));
+            self.queue.remove(known);
         }
     }
 
@@ -78,7 +49,9 @@ impl Pods {
     /// for something else, or has other labels, by which Pods look for each other.
     pub fn update(&mut self, pod: &Arc<Pod>) -> bool {
         self.leave_queue(pod);
-        self.queue.extend(waits(pod).then(|| (Position::of(pod), pod.clone())));
+        if waits(pod) {
+            self.queue.insert(pod);
+        }
         let asks_the_same = |old: &Arc<Pod>, new: &Arc<Pod>| old.metadata.labels == new.metadata.labels && old.spec == new.spec;
         let waiting = set(&mut self.waiting, uid(pod), waits(pod).then(|| pod.clone()), asks_the_same);
         let counts_the_same =

@@ -7,14 +7,14 @@ use k8s_openapi::api::core::v1::Namespace;
 use proptest::prelude::*;
 use serde_json::{Value, json};
 
-fn node(name: &str, cpu: &str, memory: &str, pods: u32, more: Value) -> Arc<Node> {
+pub(crate) fn node(name: &str, cpu: &str, memory: &str, pods: u32, more: Value) -> Arc<Node> {
     let mut value = json!({"metadata": {"name": name, "labels": {"kubernetes.io/hostname": name}}, "spec": {},
         "status": {"conditions": [{"type": "Ready", "status": "True"}], "allocatable": {"cpu": cpu, "memory": memory, "pods": pods.to_string()}}});
     merge(&mut value, more);
     Arc::new(serde_json::from_value(value).unwrap())
 }
 
-fn pod(name: &str, cpu: &str, memory: &str, more: Value) -> Arc<Pod> {
+pub(crate) fn pod(name: &str, cpu: &str, memory: &str, more: Value) -> Arc<Pod> {
     let mut value = json!({"metadata": {"name": name, "namespace": "default"},
         "spec": {"containers": [{"name": "c", "resources": {"requests": {"cpu": cpu, "memory": memory}}}]}});
     merge(&mut value, more);
@@ -39,7 +39,7 @@ pub(crate) fn placed(there: &[Arc<Pod>]) -> Vec<Arc<Placed>> {
 }
 
 /// Without storage.
-fn schedule(nodes: &[Arc<Node>], there: &[Arc<Pod>], pending: &[Arc<Pod>], namespaces: &Namespaces) -> Vec<Decision> {
+pub(crate) fn schedule(nodes: &[Arc<Node>], there: &[Arc<Pod>], pending: &[Arc<Pod>], namespaces: &Namespaces) -> Vec<Decision> {
     schedule_with(nodes, &placed(there), pending, namespaces, &Claims::default(), &[])
 }
 
@@ -52,7 +52,7 @@ pub(crate) fn without_preemption(message: &str) -> String {
     message.split(" preemption: ").next().unwrap_or_default().to_owned()
 }
 
-fn told(decisions: &[Decision]) -> Vec<String> {
+pub(crate) fn told(decisions: &[Decision]) -> Vec<String> {
     decisions
         .iter()
         .map(|decision| match decision {
