@@ -32,8 +32,13 @@ impl<'a> Found<'a> {
         if options.selects_all() {
             return Ok(Some(Found { state, kind, entry, decoded: None }));
         }
-        if !options.prefilter.may_match(&entry.value) {
+        if !options.prefilter.may_match(&entry.key, &entry.value) {
             return Ok(None);
+        }
+        if let Some(found) = Found::as_stored(state, kind, entry)
+            && let Some(matches) = options.matches_text(kind, &entry.value)
+        {
+            return Ok(matches.then_some(found));
         }
         let object = state.decoded.peek(kind, entry)?;
         Ok(options.matches(kind, &object).then_some(Found { state, kind, entry, decoded: Some(object) }))

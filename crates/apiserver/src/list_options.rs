@@ -2,12 +2,14 @@
 //!
 //! In: the query. Out: checked options with parsed selectors. Never: an invalid combination let through.
 
+use std::collections::BTreeSet;
+
 use piecework_api::{
     kinds::Kind,
     selector::{FieldSelector, LabelSelector},
     status::{FieldError, Status},
 };
-use piecework_json::Value;
+use piecework_json::{Value, fields_of};
 use piecework_store::Revision;
 
 use crate::{continue_token::ContinueToken, failure::Outcome, prefilter::Prefilter, query::Query, revisions};
@@ -47,6 +49,21 @@ impl ListOptions {
 
     pub(crate) fn matches(&self, kind: &Kind, object: &Value) -> bool {
         self.labels.matches(object["metadata"]["labels"].as_object()) && self.fields.matches(kind, object)
+    }
+
+    /// The same from the text of an object that has all its defaults and is no Event. Only what the selectors read is decoded.
+    pub(crate) fn matches_text(&self, kind: &Kind, text: &[u8]) -> Option<bool> {
+        let labels = Some("/metadata/labels").filter(|_| !self.labels.requirements.is_empty());
+        let pointers: BTreeSet<&str> = self.fields.pointers(kind).chain(labels).collect();
+        let (text, mut parts) = (str::from_utf8(text).ok()?, Value::Null);
+        for pointer in pointers {
+            let names = || pointer.split('/').skip(1);
+            let field = |object, name| fields_of(object).find(|(found, _)| *found == name).map(|(_, value)| value);
+            if let Some(part) = names().try_fold(text, field) {
+                *names().fold(&mut parts, |place, name| &mut place[name]) = piecework_json::from_slice(part.as_bytes()).ok()?;
+            }
+        }
+        Some(self.matches(kind, &parts))
     }
 }
 
@@ -126,5 +143,34 @@ fn check_watch(options: &ListOptions, version_match: Option<&str>, continued: bo
     }
     if continued {
         errors.push(FieldError::forbidden(MATCH, "resourceVersionMatch is forbidden when continue is provided"));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use piecework_json::json;
+
+    use super::*;
+
+    #[test]
+    fn the_text_of_an_object_matches_as_the_object_does() {
+        let kind = piecework_api::kinds::by_kind("v1", "Pod").unwrap();
+        let pod = json!({
+            "metadata": {"annotations": {"status": "\"phase\":\"Failed\""}, "labels": {"phase": "Failed"}, "name": "p"},
+            "spec": {"containers": [{"name": "}"}], "hostNetwork": true},
+            "status": {"phase": "Running", "podIPs": [{"ip": "10.0.0.1"}]},
+        });
+        for (query, expected) in [
+            ("fieldSelector=status.phase!=Succeeded,status.phase!=Failed", true),
+            ("fieldSelector=status.phase=Failed", false),
+            ("fieldSelector=spec.nodeName=,spec.hostNetwork=true,status.podIPs=10.0.0.1,metadata.name=p", true),
+            ("fieldSelector=spec.nodeName!=", false),
+            ("labelSelector=phase,!app&fieldSelector=metadata.name!=q", true),
+            ("labelSelector=phase!=Failed", false),
+        ] {
+            let options = read(&Query::parse(Some(query)), kind, Purpose::List).unwrap();
+            let of_text = options.matches_text(kind, &crate::keys::encode(&pod));
+            assert_eq!((of_text, options.matches(kind, &pod)), (Some(expected), expected), "{query}");
+        }
     }
 }

@@ -1,6 +1,6 @@
 //! Which stored objects cannot match a selector, told from their bytes: decoding one costs hundreds of times as much as searching it.
 //!
-//! In: selectors, stored bytes. Out: whether the object has to be decoded and asked. Never: a no for one that matches.
+//! In: selectors, keys and stored bytes. Out: whether the object has to be decoded and asked. Never: a no for one that matches.
 //!
 //! Who asks for `job-name=pi` among ten thousand Pods gets only those that have the string `"pi"` somewhere.
 
@@ -8,22 +8,18 @@ use memchr::memmem::Finder;
 use piecework_api::selector::{FieldSelector, LabelSelector, Operator};
 
 /// Fields that are strings, and that no default fills in when an object is read.
-const STORED_FIELDS: [&str; 8] = [
-    "metadata.name",
-    "metadata.namespace",
-    "spec.nodeName",
-    "involvedObject.name",
-    "involvedObject.uid",
-    "regarding.name",
-    "regarding.uid",
-    "reason",
-];
+const STORED_FIELDS: [&str; 7] =
+    ["metadata.namespace", "spec.nodeName", "involvedObject.name", "involvedObject.uid", "regarding.name", "regarding.uid", "reason"];
 /// Most strings that an object's bytes are searched for on behalf of one selector.
 const SEARCHES: usize = 16;
 
-/// An object that matches has one string of each list.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Prefilter(Vec<Vec<Finder<'static>>>);
+pub(crate) struct Prefilter {
+    /// Of the only object that can match. Whoever waits for a Job watches it so, and is shown each change of every other.
+    name: Option<String>,
+    /// An object that matches has one string of each list.
+    lists: Vec<Vec<Finder<'static>>>,
+}
 
 impl Prefilter {
     pub(crate) fn new(labels: &LabelSelector, fields: &FieldSelector) -> Self {
@@ -37,11 +33,12 @@ impl Prefilter {
                 lists.push(values.iter().map(|value| Finder::new(&format!("\"{value}\"")).into_owned()).collect());
             }
         }
-        Prefilter(lists)
+        Prefilter { name: fields.name().map(str::to_owned), lists }
     }
 
-    pub(crate) fn may_match(&self, stored: &[u8]) -> bool {
-        self.0.iter().all(|values| values.iter().any(|value| value.find(stored).is_some()))
+    pub(crate) fn may_match(&self, key: &str, stored: &[u8]) -> bool {
+        self.name.as_ref().is_none_or(|name| key.ends_with(name))
+            && self.lists.iter().all(|values| values.iter().any(|value| value.find(stored).is_some()))
     }
 }
 
@@ -69,13 +66,14 @@ mod tests {
             ("", "spec.restartPolicy=Always,spec.hostNetwork=false,metadata.namespace=", true),
             ("", "metadata.name=a\"b", true),
             (&many, "", true),
+            ("", "metadata.name=web", false),
             ("app=we", "", false),
             ("app in (db,cache)", "", false),
             ("app=web", "spec.nodeName=node-1", false),
         ];
         for (labels, fields, decoded) in rows {
             let prefilter = Prefilter::new(&LabelSelector::parse(labels).unwrap(), &FieldSelector::parse(kind, fields).unwrap());
-            assert_eq!(prefilter.may_match(stored), decoded, "{labels} {fields}");
+            assert_eq!(prefilter.may_match("/core/pods/default/a\"b", stored), decoded, "{labels} {fields}");
         }
     }
 }

@@ -107,7 +107,7 @@ impl EventWriter {
 
     /// The object, if there is one and it concerns this watcher.
     fn selected(&self, entry: Option<&Entry>) -> Outcome<Option<Arc<Decoded>>> {
-        let Some(entry) = entry.filter(|entry| self.options.prefilter.may_match(&entry.value)) else { return Ok(None) };
+        let Some(entry) = entry.filter(|entry| self.options.prefilter.may_match(&entry.key, &entry.value)) else { return Ok(None) };
         let decoded = self.state.decoded.get(self.kind, entry)?;
         Ok(Some(decoded).filter(|decoded| self.options.selects_all() || self.options.matches(self.kind, &decoded.object)))
     }

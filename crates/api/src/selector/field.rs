@@ -43,6 +43,11 @@ impl FieldSelector {
         self.terms.iter().all(|(label, equals, value)| field_is(kind, object, label, value) == *equals)
     }
 
+    /// The JSON pointers of all that [`FieldSelector::matches`] reads, but of an Event.
+    pub fn pointers(&self, kind: &Kind) -> impl Iterator<Item = &'static str> {
+        self.terms.iter().filter_map(|(label, ..)| pointer(kind, label))
+    }
+
     /// Adds `metadata.name=NAME`.
     pub fn require_name(&mut self, name: &str) {
         self.terms.push(("metadata.name".to_owned(), true, name.to_owned()));
