@@ -3,9 +3,10 @@
 //! In: claims, volumes, classes, nodes and the Pods that use claims. Out: the steps of `reconcile::volumes`, in the API and below the
 //! directory of volumes. With several servers, each makes volumes on its own machine while it leads.
 //! Never: a directory removed without asking the API server whether its claim is really gone and its volume as it was seen, or one outside
-//! the directory of volumes.
+//! the directory of volumes; the protection of a claim removed without asking it for Pods.
 
 mod concerned;
+mod in_use;
 #[cfg(test)]
 mod tests;
 
@@ -21,12 +22,12 @@ use futures::{StreamExt, TryFutureExt, stream};
 use k8s_openapi::api::{
     core::v1::{
         Node, NodeSelector, NodeSelectorRequirement, NodeSelectorTerm, ObjectReference, PersistentVolume, PersistentVolumeClaim, Pod,
-        Volume, VolumeNodeAffinity,
+        VolumeNodeAffinity,
     },
     storage::v1::StorageClass,
 };
 use kube::{Api, Client, api::PropagationPolicy};
-use piecework_api::{pod, volume_binding::claim_name};
+use piecework_api::pod;
 use piecework_client::{
     clock::Clock,
     informer::{Cache, Delta},
@@ -37,7 +38,7 @@ use piecework_client::{
     workqueue::Workqueue,
 };
 use piecework_reconcile::{
-    ownership::{self, ObjectRef},
+    ownership::ObjectRef,
     volumes::{self, DEFAULT_CLASS, PROVISIONER, Step, Usage, VOLUME_PROTECTION, World},
 };
 use piecework_scheduler::claims;
@@ -50,7 +51,7 @@ use std::{
     sync::{Arc, Mutex, PoisonError},
 };
 
-/// Index of Pods that have not ended by `namespace/claim`, with `/` and the Pod's UID after it for a claim that is made for the Pod.
+/// Index of Pods that have not ended by [`in_use::keys_of_pod`].
 const BY_CLAIM: &str = "claim";
 /// The same of Pods on nodes, also the thousands of a large Job that have ended: it counts only whether there is one.
 const BY_HELD_CLAIM: &str = "held claim";
@@ -128,10 +129,18 @@ fn subject(step: &Step) -> Vec<Concern> {
         Step::VolumeStatus { volume, .. } | Step::Erase { volume, .. } | Step::Release { volume, .. } => {
             vec![Concern::Volume(volume.name.clone())]
         }
-        Step::PatchClaim { claim, .. } | Step::ClaimStatus { claim, .. } | Step::Provision { claim, .. } | Step::Tell { claim, .. } => {
-            vec![Concern::Claim(format!("{}/{}", claim.namespace, claim.name))]
+        Step::PatchClaim { claim, .. }
+        | Step::Unprotect { claim, .. }
+        | Step::ClaimStatus { claim, .. }
+        | Step::Provision { claim, .. }
+        | Step::Tell { claim, .. } => {
+            vec![Concern::Claim(key_of(claim))]
         }
     }
+}
+
+fn key_of(claim: &ObjectRef) -> String {
+    format!("{}/{}", claim.namespace, claim.name)
 }
 
 fn only_on(node: &str) -> VolumeNodeAffinity {
@@ -197,15 +206,7 @@ enum StepError {
 
 impl Shell {
     fn new(informers: &mut Informers, client: &Client, clock: &Arc<dyn Clock>, host: Option<HostVolumes>) -> Self {
-        let claims_if = |pod: &Pod, indexed: bool| -> Vec<String> {
-            let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
-            let key = |volume: &Volume| {
-                let claim = format!("{namespace}/{}", claim_name(pod, volume)?);
-                // The claim of an earlier Pod of this name has to go before this one can have its own.
-                Some(if volume.ephemeral.is_some() { format!("{claim}/{}", ownership::uid(&pod.metadata)) } else { claim })
-            };
-            pod.spec.iter().filter(|_| indexed).flat_map(|spec| spec.volumes.iter().flatten()).filter_map(key).collect()
-        };
+        let claims_if = |pod: &Pod, indexed: bool| if indexed { in_use::keys_of_pod(pod) } else { Vec::new() };
         informers.pods.informer.add_index(BY_CLAIM, move |pod: &Pod| claims_if(pod, !pod::has_ended(pod)));
         informers.pods.informer.add_index(BY_HELD_CLAIM, move |pod: &Pod| claims_if(pod, pod::node(pod).is_some()));
         Shell {
@@ -231,15 +232,23 @@ impl Shell {
     }
 
     async fn sync(&self) -> Result<Again, StepError> {
-        let mut steps = Vec::new();
-        for step in self.plan(self.changed.take()) {
+        let (planned, mut steps) = (self.plan(self.changed.take()), Vec::new());
+        let in_use = in_use::now(&self.client, &planned).await;
+        let may_be_used = |claim: &ObjectRef| match (&in_use, self.storage.claims.get(&key_of(claim))) {
+            (Ok(used), Some(claim)) => in_use::keys_of_claim(&claim).iter().any(|key| used.contains(key)),
+            (used, _) => used.is_err(),
+        };
+        for step in planned {
             match step {
                 Step::Erase { .. } => self.erasures.add(subject(&step)),
+                Step::Unprotect { ref claim, .. } if may_be_used(claim) => self.changed.look_again(subject(&step)),
                 step => steps.push(self.try_take(step, &self.changed)),
             }
         }
         // Together: each waits for a sync.
-        writes::each(steps).await.map(|()| Again::No)
+        writes::each(steps).await?;
+        in_use?;
+        Ok(Again::No)
     }
 
     /// Events expire, and why a claim waits is said nowhere else.
@@ -270,11 +279,9 @@ impl Shell {
         let mut usage = BTreeMap::new();
         for claim in &claims {
             let of = ObjectRef::of(&claim.metadata);
-            let key = format!("{}/{}", of.namespace, of.name);
-            let of_owner = ownership::controller(&claim.metadata).map(|owner| format!("{key}/{}", owner.uid));
-            let keys = || std::iter::once(&key).chain(&of_owner);
-            let mut all = Usage { held: keys().any(|key| self.pods.any_by_index(BY_HELD_CLAIM, key)), ..Usage::default() };
-            for pod in keys().flat_map(|key| self.pods.by_index(BY_CLAIM, key)) {
+            let keys = in_use::keys_of_claim(claim);
+            let mut all = Usage { held: keys.iter().any(|key| self.pods.any_by_index(BY_HELD_CLAIM, key)), ..Usage::default() };
+            for pod in keys.iter().flat_map(|key| self.pods.by_index(BY_CLAIM, key)) {
                 let one = usage_of(&pod);
                 all.held |= one.held;
                 all.wanted |= one.wanted;
@@ -293,10 +300,8 @@ impl Shell {
         match self.take(step).await {
             // The cache is behind: the change that made it so brings us back.
             Err(StepError::Request(error)) if is_conflict(&error) || is_not_found(&error) || is_already_exists(&error) => Ok(()),
-            // If it is deleted while the watch is broken, the cache never will, and no change brings us back.
             Err(StepError::UnseenClaim) => {
-                again.keep(subject);
-                again.queue.add_after((), limits::UNSEEN_CLAIM_PERIOD);
+                again.look_again(subject);
                 Ok(())
             }
             Err(error) => {
@@ -318,7 +323,7 @@ impl Shell {
             Step::PatchVolume { volume, patch: document } => {
                 patch(&volumes, &volume.name, FIELD_MANAGER, &Patch::Merge(document)).await?;
             }
-            Step::PatchClaim { claim, patch: document } => {
+            Step::PatchClaim { claim, patch: document } | Step::Unprotect { claim, patch: document } => {
                 patch(&claims(&claim), &claim.name, FIELD_MANAGER, &Patch::Merge(document)).await?;
             }
             Step::VolumeStatus { volume, status } => self.volume_status(&volume, status).await?,
@@ -406,7 +411,7 @@ impl Shell {
     }
 
     fn tell(&self, claim: &ObjectRef, warning: bool, reason: &str, message: String) {
-        let (key, text) = (format!("{}/{}", claim.namespace, claim.name), format!("{} {reason}: {message}", claim.uid));
+        let (key, text) = (key_of(claim), format!("{} {reason}: {message}", claim.uid));
         let Some(object) = self.storage.claims.get(&key) else { return };
         if self.told().insert(key, text.clone()).as_ref() == Some(&text) {
             return;

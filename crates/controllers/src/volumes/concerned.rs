@@ -17,6 +17,7 @@ use piecework_client::{
 
 use crate::{
     informers::{BY_CLAIM_REFERENCE, Informers, NOBODY, claim_reference},
+    limits::UNSEEN_PERIOD,
     work::CATCH_UP,
 };
 
@@ -73,6 +74,12 @@ impl Concerns {
         let mut waiting = self.waiting.lock().unwrap_or_else(PoisonError::into_inner);
         waiting.extend(concerns);
         !waiting.is_empty()
+    }
+
+    /// For what a cache does not show yet. If that is deleted while the watch is broken, it never will, and no change brings us back.
+    pub fn look_again(&self, concerns: impl IntoIterator<Item = Concern>) {
+        self.keep(concerns);
+        self.queue.add_after((), UNSEEN_PERIOD);
     }
 
     pub fn take(&self) -> BTreeSet<Concern> {

@@ -149,3 +149,35 @@ async fn the_volume_of_a_claim_that_the_cache_never_showed_is_released() {
     shell.changed.queue.get().await;
     assert_eq!(phase_after_sync().await, "Released");
 }
+
+#[tokio::test]
+async fn a_claim_stays_for_a_pod_that_the_cache_does_not_show() {
+    let (router, _directory) = api_server().await;
+    let client = Client::new(router, "default");
+    let (claims, pods) = (Api::<PersistentVolumeClaim>::default_namespaced(client.clone()), Api::<Pod>::default_namespaced(client.clone()));
+    for name in ["used", "unused"] {
+        let spec = json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1"}}});
+        claims
+            .create(&writes::parameters(), &serde_json::from_value(json!({"metadata": {"name": name}, "spec": spec})).unwrap())
+            .await
+            .unwrap();
+        claims.delete(name, &Default::default()).await.unwrap();
+    }
+    let volumes = json!([{"name": "v", "persistentVolumeClaim": {"claimName": "used"}}]);
+    let pod =
+        json!({"metadata": {"name": "p"}, "spec": {"nodeName": "n", "containers": [{"name": "c", "image": "i"}], "volumes": volumes}});
+    pods.create(&writes::parameters(), &serde_json::from_value(pod).unwrap()).await.unwrap();
+    let (clock, mut informers): (Arc<dyn Clock>, _) = (Arc::new(SystemClock), Informers::new(&client));
+    let shell = Shell::new(&mut informers, &client, &clock, None);
+    tokio::spawn(informers.claims.informer.run());
+    shell.storage.claims.synced().await;
+    let left_after_sync = async || {
+        shell.sync().await.unwrap();
+        claims.list(&Default::default()).await.unwrap().into_iter().filter_map(|claim| claim.metadata.name).collect::<Vec<_>>().join(" ")
+    };
+    shell.changed.keep([Concern::Everything]);
+    assert_eq!(left_after_sync().await, "used");
+    pods.delete("p", &kube::api::DeleteParams::default().grace_period(0)).await.unwrap();
+    shell.changed.queue.get().await;
+    assert_eq!(left_after_sync().await, "");
+}

@@ -71,6 +71,11 @@ pub enum Step {
         claim: ObjectRef,
         patch: Value,
     },
+    /// If really no Pod uses the claim: this merge patch, which takes its protection away.
+    Unprotect {
+        claim: ObjectRef,
+        patch: Value,
+    },
     /// Merge patch of `/status`.
     VolumeStatus {
         volume: ObjectRef,

@@ -29,7 +29,7 @@ pub fn claim<'a>(claim: &PersistentVolumeClaim, world: &World<'a>, index: &Index
     if claim.metadata.deletion_timestamp.is_some() {
         let kept = ownership::has_finalizer(&claim.metadata, CLAIM_PROTECTION);
         let patch = without_finalizer(&claim.metadata, CLAIM_PROTECTION);
-        return (kept && !usage.held).then_some(Step::PatchClaim { claim: of, patch });
+        return (kept && !usage.held).then_some(Step::Unprotect { claim: of, patch });
     }
     match volume_binding::volume_name(claim) {
         Some(name) => bound(claim, of, index.volumes.get(name).copied(), taken),

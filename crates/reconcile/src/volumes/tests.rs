@@ -86,7 +86,7 @@ impl Cluster {
         }
         match step {
             Step::PatchVolume { volume, patch } => merge(find(&mut self.volumes, &volume.name), &patch),
-            Step::PatchClaim { claim, patch } => merge(find(&mut self.claims, &claim.name), &patch),
+            Step::PatchClaim { claim, patch } | Step::Unprotect { claim, patch } => merge(find(&mut self.claims, &claim.name), &patch),
             Step::VolumeStatus { volume, status } | Step::Release { volume, status, .. } => {
                 merge(find(&mut self.volumes, &volume.name), &json!({"status": status}));
             }
