@@ -5,8 +5,9 @@
 
 use crate::{
     Tasks,
-    informers::{BY_NAMESPACE, Informers},
+    informers::Informers,
     limits,
+    selecting_services::{self, is_alias, selector},
     work::{Again, CATCH_UP, work},
     writes::{self, namespace_terminating},
 };
@@ -28,7 +29,7 @@ use piecework_reconcile::{
     endpoints::{self, ENDPOINTS_MANAGED_BY, ENDPOINTS_MANAGER, SERVICE_NAME},
     ownership::ObjectRef,
 };
-use std::{collections::BTreeMap, sync::Arc};
+use std::sync::Arc;
 
 /// Index of slices by "namespace/service".
 const BY_SERVICE: &str = "service";
@@ -50,6 +51,7 @@ pub(crate) fn start(informers: &mut Informers, client: &Client, tasks: &mut Task
     });
     let reachable = |pod: &Pod| endpoints::address(pod).and_then(|_| pod.metadata.namespace.clone()).into_iter().collect();
     informers.pods.informer.add_index(REACHABLE, reachable);
+    selecting_services::add_indexes(&mut informers.services.informer);
     let (added, services) = (queue.clone(), informers.services.cache.clone());
     informers.pods.informer.add_handler(move |delta: &Delta<Pod>| {
         let (old, new) = delta.sides();
@@ -58,11 +60,8 @@ pub(crate) fn start(informers: &mut Informers, client: &Client, tasks: &mut Task
         {
             return;
         }
-        let namespace = delta.object().metadata.namespace.as_deref().unwrap_or_default();
-        for service in services.by_index(BY_NAMESPACE, namespace) {
-            if [old, new].into_iter().flatten().any(|pod| endpoints::address(pod).is_some() && selects(&service, pod)) {
-                added.add(object_key(&service.metadata));
-            }
+        for pod in [old, new].into_iter().flatten().filter(|pod| endpoints::address(pod).is_some()) {
+            selecting_services::of(&services, pod).iter().for_each(|service| added.add(object_key(&service.metadata)));
         }
     });
     let shell = Arc::new(Shell {
@@ -97,14 +96,6 @@ fn decisive(pod: &Pod) -> impl PartialEq + '_ {
         pod::is_ready(pod),
         pod::node(pod),
     )
-}
-
-fn selector(service: &Service) -> Option<&BTreeMap<String, String>> {
-    service.spec.as_ref()?.selector.as_ref().filter(|selector| !selector.is_empty() && !is_alias(service))
-}
-
-fn is_alias(service: &Service) -> bool {
-    service.spec.as_ref().is_some_and(|spec| spec.type_.as_deref() == Some("ExternalName"))
 }
 
 fn selects(service: &Service, pod: &Pod) -> bool {

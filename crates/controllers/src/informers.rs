@@ -28,7 +28,7 @@ use piecework_reconcile::{job::pods::settled, ownership};
 
 /// Index of Pods by the UID of the Job that controls them, without successes that it has counted.
 pub const BY_JOB: &str = "job";
-/// Index of Jobs, Pods and Services by namespace.
+/// Index of Pods and disruption budgets by namespace.
 pub const BY_NAMESPACE: &str = "namespace";
 /// Index of Pods that have not ended by the node they are bound to.
 pub const BY_NODE: &str = "node";
@@ -153,7 +153,6 @@ impl Informers {
     pub fn new(client: &Client) -> Self {
         let mut informers = Self::without_indexes(client);
         informers.jobs.informer.set_transform(finished_jobs::reduce);
-        informers.jobs.informer.add_index(BY_NAMESPACE, |job: &Job| job.metadata.namespace.iter().cloned().collect());
         let pods = &mut informers.pods.informer;
         pods.set_decoder(cached_pods::decode);
         pods.set_transform(cached_pods::reduce);
@@ -163,7 +162,6 @@ impl Informers {
         });
         pods.add_index(BY_NODE, |pod: &Pod| pod::node(pod).filter(|_| !pod::has_ended(pod)).map(str::to_owned).into_iter().collect());
         pods.add_index(BY_NAMESPACE, |pod: &Pod| pod.metadata.namespace.iter().cloned().collect());
-        informers.services.informer.add_index(BY_NAMESPACE, |service: &Service| service.metadata.namespace.iter().cloned().collect());
         informers.volumes.informer.add_index(BY_CLAIM_REFERENCE, |volume: &PersistentVolume| vec![claim_reference(volume)]);
         informers
     }

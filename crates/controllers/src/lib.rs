@@ -23,6 +23,7 @@ pub mod podgc;
 mod quota;
 mod registry;
 pub mod scheduling;
+mod selecting_services;
 mod ttl;
 mod volumes;
 mod work;

@@ -10,6 +10,12 @@ pub const JOB_BACKOFF_CAP: Duration = BACKOFF_CAP.unsigned_abs();
 /// Jobs worked on at the same time by default. Upstream has 5; a sync waits for durable writes most of its time, and many Jobs should share
 /// those.
 pub const JOB_WORKERS: usize = 64;
+/// Pods of one Job, without the successes that it has counted, from which on its syncs are paced.
+pub const PACED_PODS: usize = 1000;
+/// Time from the beginning of such a sync to that of the next, for each of these Pods: about ten times what reading one takes.
+pub const SYNC_PACE_PER_POD: Duration = Duration::from_micros(20);
+/// The same for all of them at most. Upstream lets changes of Pods wait as long.
+pub const LONGEST_SYNC_PACE: Duration = Duration::from_secs(1);
 /// Pods of Jobs that are gone or finished, freed of their finalizer at the same time.
 pub const ORPHAN_WORKERS: usize = 16;
 /// CronJobs worked on at the same time (spec/jobs.md, appendix B).
@@ -55,9 +61,10 @@ pub const UNSCHEDULABLE_RETRY: Duration = Duration::from_secs(300);
 /// Unschedulable Pods that are told the same again in one round: so many Events are written at once. The others' turn comes in later
 /// rounds.
 pub const REPEATS_PER_ROUND: usize = 256;
-/// Unschedulable Pods that are told something new in one round; the others' turn comes in the next ones. More than `QUEUE_HEAD`.
+/// Unschedulable Pods that are told something new in one round; the others' turn comes in the next ones. Twice `QUEUE_HEAD`.
 pub const TOLD_PER_ROUND: usize = 128;
-/// Pods at the head of the queue. While more than these are unschedulable, only they are decided whenever something changes.
+/// Pods at the head of the queue. While more than these are unschedulable, only they are decided whenever something changes, and as many
+/// behind them that ask for something else.
 pub const QUEUE_HEAD: usize = 64;
 /// The others are decided after this time for each unschedulable Pod: about ten times what deciding one takes.
 pub const QUEUE_TAIL_PAUSE: Duration = Duration::from_micros(100);
@@ -65,5 +72,5 @@ pub const QUEUE_TAIL_PAUSE: Duration = Duration::from_micros(100);
 pub const SCHEDULING_RETRY_BASE: Duration = Duration::from_secs(1);
 /// Longest delay between tries of a binding.
 pub const SCHEDULING_RETRY_CAP: Duration = Duration::from_secs(10);
-/// How often a volume is looked at whose claim exists, but is not in the cache.
-pub const UNSEEN_CLAIM_PERIOD: Duration = Duration::from_secs(1);
+/// How often a volume is looked at whose claim exists, but is not in the cache. The same for a claim and its Pod.
+pub const UNSEEN_PERIOD: Duration = Duration::from_secs(1);

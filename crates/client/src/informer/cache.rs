@@ -4,6 +4,7 @@
 //! Never: a half-applied list; readers see it whole.
 
 use std::collections::{BTreeMap, BTreeSet, btree_map::Entry};
+use std::ops::Bound;
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
@@ -182,6 +183,13 @@ impl<K> Cache<K> {
     /// Whether `by_index` would find anything.
     pub fn any_by_index(&self, name: &str, value: &str) -> bool {
         self.read().index(name).keys.contains_key(value)
+    }
+
+    /// The values that begin with `prefix` for which `by_index` would find anything, in order.
+    pub fn index_values(&self, name: &str, prefix: &str) -> Vec<String> {
+        let contents = self.read();
+        let from_prefix = contents.index(name).keys.range::<str, _>((Bound::Included(prefix), Bound::Unbounded));
+        from_prefix.map(|(value, _)| value).take_while(|value| value.starts_with(prefix)).cloned().collect()
     }
 
     /// Resolves when the first list is in the cache and was given to the handlers. Never resolves if the informer is dropped before.

@@ -2,7 +2,7 @@
 //!
 //! In: new ServiceAccounts. Out: keys of Jobs that use them. Never: the only way back: a failed sync is tried again anyway, just later.
 
-use crate::informers::{BY_NAMESPACE, Informers};
+use crate::informers::Informers;
 use k8s_openapi::api::{batch::v1::Job, core::v1::ServiceAccount};
 use piecework_client::{
     informer::{Delta, object_key},
@@ -10,22 +10,22 @@ use piecework_client::{
 };
 use piecework_reconcile::job::conditions;
 
+/// Index of Jobs that have not finished by "namespace/name" of their Pods' account.
+const BY_ACCOUNT: &str = "account";
+
 pub fn watch(informers: &mut Informers, queue: &Workqueue<String>) {
+    informers.jobs.informer.add_index(BY_ACCOUNT, |job: &Job| if conditions::finished(job) { Vec::new() } else { vec![account_of(job)] });
     let (queue, jobs) = (queue.clone(), informers.jobs.cache.clone());
     informers.service_accounts.informer.add_handler(move |delta: &Delta<ServiceAccount>| {
         let Delta::Added(account) = delta else { return };
-        let name = account.metadata.name.as_deref().unwrap_or_default();
-        for job in jobs.by_index(BY_NAMESPACE, account.metadata.namespace.as_deref().unwrap_or_default()) {
-            if uses(&job, name) && !conditions::finished(&job) {
-                queue.add(object_key(&job.metadata));
-            }
-        }
+        jobs.by_index(BY_ACCOUNT, &object_key(&account.metadata)).iter().for_each(|job| queue.add(object_key(&job.metadata)));
     });
 }
 
-fn uses(job: &Job, account: &str) -> bool {
+fn account_of(job: &Job) -> String {
     let template = job.spec.as_ref().and_then(|spec| spec.template.spec.as_ref());
-    template.and_then(|pod| pod.service_account_name.as_deref()).unwrap_or("default") == account
+    let name = template.and_then(|pod| pod.service_account_name.as_deref()).unwrap_or("default");
+    [job.metadata.namespace.as_deref().unwrap_or_default(), "/", name].concat()
 }
 
 #[cfg(test)]

@@ -3,10 +3,9 @@
 //!
 //! In: Jobs and Pods. Out: values of indexes. Never: different values for a Job and a Pod that its selector matches.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::sync::Arc;
 
 use k8s_openapi::api::{batch::v1::Job, core::v1::Pod};
-use piecework_api::strategy::CONTROLLER_UID_LABELS;
 use piecework_client::informer::Cache;
 use piecework_reconcile::ownership::{self, TRACKING_FINALIZER};
 
@@ -26,11 +25,13 @@ pub fn add_indexes(informers: &mut Informers) {
     });
 }
 
-/// Where a Job looks for Pods to adopt: among those with the label of its generated selector, or else in its whole namespace.
+/// Where a Job looks for Pods to adopt: among those with one label of its selector, or else in its whole namespace.
 pub fn scope(job: &Job) -> String {
     let namespace = job.metadata.namespace.as_deref().unwrap_or_default();
     let wanted = job.spec.as_ref().and_then(|spec| spec.selector.as_ref()?.match_labels.as_ref());
-    narrow(namespace, wanted).unwrap_or_else(|| namespace.to_owned())
+    // Any is right. The longest value is likely the one that tells Jobs apart, as the UID of a generated selector does.
+    let label = wanted.into_iter().flatten().max_by_key(|(_, value)| value.len());
+    label.map_or_else(|| namespace.to_owned(), |label| with_label(namespace, label))
 }
 
 /// The Jobs whose selectors may match a Pod without a controller.
@@ -44,17 +45,17 @@ fn scopes(pod: &Pod) -> Vec<String> {
         return Vec::new();
     }
     let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
-    narrow(namespace, pod.metadata.labels.as_ref()).into_iter().chain([namespace.to_owned()]).collect()
+    pod.metadata.labels.iter().flatten().map(|label| with_label(namespace, label)).chain([namespace.to_owned()]).collect()
 }
 
-fn narrow(namespace: &str, labels: Option<&BTreeMap<String, String>>) -> Option<String> {
-    let [_, selected] = CONTROLLER_UID_LABELS;
-    Some(format!("{namespace}/{}", labels?.get(selected)?))
+fn with_label(namespace: &str, (key, value): (&String, &String)) -> String {
+    [namespace, "/", key, "=", value].concat()
 }
 
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests {
+    use piecework_api::strategy::CONTROLLER_UID_LABELS;
     use serde_json::{from_value, json};
 
     use super::*;
@@ -69,6 +70,7 @@ mod tests {
             (json!(null), "n", json!(null), true),
             (of("1"), "n", of("2"), false),
             (of("1"), "n", json!({"app": "a"}), false),
+            (json!({"app": "a", "run": "r1"}), "n", json!({"app": "a", "run": "r2"}), false),
             (of("1"), "other", of("1"), false),
         ];
         for (selected, namespace, labels, meet) in rows {

@@ -2,7 +2,8 @@
 //!
 //! In: changes of Jobs and Pods. Out: syncs: snapshot, `reconcile`, apply. Never: decides anything itself.
 //! Difference to upstream: Pod events are not held back for a second; they coalesce in the queue while a sync of the same Job runs. Only
-//! creations that a quota refused are, and for a fifth of it the counting of successes that follow each other quickly.
+//! creations that a quota refused are, and for a fifth of it the counting of successes that follow each other quickly. Jobs of very many
+//! Pods rest between their syncs (`pacing`).
 
 mod accounts;
 mod adoption;
@@ -13,6 +14,7 @@ mod memory;
 mod new_pods;
 mod observe;
 mod orphans;
+mod pacing;
 mod refused;
 
 use crate::{
@@ -148,7 +150,8 @@ impl Controller {
             self.metrics.stale_sync_skipped();
         }
         let action = observe::action(&plan, known.waits_until(&job, now).is_some());
-        let again = Again::at(plan.requeue_at, now);
+        let (again, least_duration) = (Again::at(plan.requeue_at, now), pacing::least_duration(pods.len()));
+        drop(pods);
         let outcome = self.applier.apply(&job, plan).await;
         if let Err(ApplyError::NoRoom { lacks, got_some }) = &outcome {
             self.refused.join(&key, lacks, *got_some);
@@ -160,6 +163,9 @@ impl Controller {
         }
         if counts {
             self.metrics.job_synced(observe::completion_mode(&job), outcome.is_ok(), action, began.elapsed());
+        }
+        if let Some(least_duration) = least_duration {
+            tokio::time::sleep_until(began + least_duration).await;
         }
         match (outcome, again) {
             (Ok(()), again) => Ok(again),

@@ -1,0 +1,91 @@
+//! Which Services select a Pod, without a look at the others: each Job may have brought one.
+//!
+//! In: the informer of Services; a Pod. Out: the Services of its namespace whose selector matches it. Never: one without a selector, or one
+//! that is only a name.
+//!
+//! A thousand Services of one tool select by the same labels. So the Pod's values of these labels are looked up.
+
+use k8s_openapi::api::core::v1::{Pod, Service};
+use piecework_client::informer::{Cache, Informer};
+use std::{collections::BTreeMap, sync::Arc};
+
+/// Index by "namespace key,key". Neither keys nor values of labels have commas or spaces.
+const BY_KEYS: &str = "keys of the selector";
+/// Index by "namespace key,key value,value".
+const BY_SELECTOR: &str = "selector";
+
+/// None: it selects nothing.
+pub(crate) fn selector(service: &Service) -> Option<&BTreeMap<String, String>> {
+    service.spec.as_ref()?.selector.as_ref().filter(|selector| !selector.is_empty() && !is_alias(service))
+}
+
+pub(crate) fn is_alias(service: &Service) -> bool {
+    service.spec.as_ref().is_some_and(|spec| spec.type_.as_deref() == Some("ExternalName"))
+}
+
+pub(crate) fn add_indexes(services: &mut Informer<Service>) {
+    services.add_index(BY_KEYS, |service: &Service| keys(service).into_iter().collect());
+    services.add_index(BY_SELECTOR, |service: &Service| {
+        selector(service).and_then(|selector| with_values(&keys(service)?, selector)).into_iter().collect()
+    });
+}
+
+/// `services`: with the indexes of [`add_indexes`].
+pub(crate) fn of(services: &Cache<Service>, pod: &Pod) -> Vec<Arc<Service>> {
+    let all_keys = services.index_values(BY_KEYS, &format!("{} ", pod.metadata.namespace.as_deref().unwrap_or_default()));
+    let selectors = all_keys.iter().filter_map(|keys| with_values(keys, pod.metadata.labels.as_ref()?));
+    selectors.flat_map(|selector| services.by_index(BY_SELECTOR, &selector)).collect()
+}
+
+fn keys(service: &Service) -> Option<String> {
+    let keys: Vec<&str> = selector(service)?.keys().map(String::as_str).collect();
+    Some(format!("{} {}", service.metadata.namespace.as_deref().unwrap_or_default(), keys.join(",")))
+}
+
+/// None: one of the labels is missing.
+fn with_values(keys: &str, labels: &BTreeMap<String, String>) -> Option<String> {
+    let values: Option<Vec<&str>> = keys.split_once(' ')?.1.split(',').map(|key| labels.get(key).map(String::as_str)).collect();
+    Some(format!("{keys} {}", values?.join(",")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{job::applier_tests::api_server, writes};
+    use kube::{Api, Client};
+    use serde_json::json;
+
+    #[tokio::test]
+    async fn those_whose_selector_matches_are_found() {
+        let (router, _directory) = api_server().await;
+        let client = Client::new(router, "default");
+        for (namespace, name, spec) in [
+            ("default", "app", json!({"clusterIP": "None", "selector": {"app": "a"}})),
+            ("default", "both", json!({"clusterIP": "None", "selector": {"app": "a", "x.dev/job": "1"}})),
+            ("default", "blank", json!({"clusterIP": "None", "selector": {"app": "a", "x.dev/job": ""}})),
+            ("default", "none", json!({"clusterIP": "None"})),
+            ("default", "alias", json!({"type": "ExternalName", "externalName": "x.dev", "selector": {"app": "a"}})),
+            ("kube-public", "elsewhere", json!({"clusterIP": "None", "selector": {"app": "a"}})),
+        ] {
+            let service = serde_json::from_value(json!({"metadata": {"name": name}, "spec": spec})).unwrap();
+            Api::<Service>::namespaced(client.clone(), namespace).create(&writes::parameters(), &service).await.unwrap();
+        }
+        let (mut informer, services) = Informer::new(Api::<Service>::all(client), Default::default());
+        add_indexes(&mut informer);
+        tokio::spawn(informer.run());
+        services.synced().await;
+        for (namespace, labels, expected) in [
+            ("default", json!({"app": "a"}), "app"),
+            ("default", json!({"app": "a", "x.dev/job": "1", "more": "m"}), "app both"),
+            ("default", json!({"app": "a", "x.dev/job": ""}), "app blank"),
+            ("default", json!({"app": "b", "x.dev/job": "1"}), ""),
+            ("default", json!(null), ""),
+            ("kube", json!({"app": "a"}), ""),
+            ("kube-public", json!({"app": "a"}), "elsewhere"),
+        ] {
+            let pod = serde_json::from_value(json!({"metadata": {"namespace": namespace, "labels": labels}})).unwrap();
+            let found: Vec<String> = of(&services, &pod).iter().filter_map(|service| service.metadata.name.clone()).collect();
+            assert_eq!(found.join(" "), expected, "{namespace} {labels}");
+        }
+    }
+}
