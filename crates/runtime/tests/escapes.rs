@@ -15,9 +15,10 @@ use std::{
         fd::AsRawFd,
         unix::fs::{PermissionsExt, symlink},
     },
-    path::Path,
+    path::{Path, PathBuf},
 };
 
+use nix::sched::{CloneFlags, setns, unshare};
 use piecework_runtime::{ContainerSpec, ContainerState, ExecSpec, Mount, Process, Resources, Runtime, SandboxSpec};
 use support::{Node, needs_root, unable};
 use tokio::io::AsyncReadExt;
@@ -475,6 +476,13 @@ async fn bombs_are_bounded() {
     node.finish(&["p"]).await;
 }
 
+/// Its directory in `/proc`.
+fn shim_of(node: &Node, spec: &ContainerSpec) -> PathBuf {
+    let record = node.root.join("runtime/live/sandboxes").join(&spec.sandbox).join("containers").join(&spec.id).join("shim.json");
+    let record: serde_json::Value = serde_json::from_slice(&fs::read(record).unwrap()).unwrap();
+    format!("/proc/{}", record["Shim"]["pid"]).into()
+}
+
 /// The shim's program cannot be written to, not even by root of the machine through `/proc`: it was started from a read-only mount.
 #[tokio::test]
 async fn the_program_behind_a_shim_is_read_only() {
@@ -484,11 +492,30 @@ async fn the_program_behind_a_shim_is_read_only() {
     let spec = node.container("p", "c", &["sleep", "100000"]);
     let status = node.runtime.start_container(&spec).await.unwrap();
     assert!(matches!(status.state, ContainerState::Running { .. }), "{status:?}");
-    let record = fs::read(node.root.join("runtime/live/sandboxes/p/containers").join(&spec.id).join("shim.json")).unwrap();
-    let record: serde_json::Value = serde_json::from_slice(&record).unwrap();
-    let program = format!("/proc/{}/exe", record["Shim"]["pid"]);
-    let flags = nix::sys::statvfs::statvfs(program.as_str()).unwrap().flags();
+    let flags = nix::sys::statvfs::statvfs(&shim_of(&node, &spec).join("exe")).unwrap().flags();
     assert!(flags.contains(nix::sys::statvfs::FsFlags::ST_RDONLY), "{flags:?}");
+    node.finish(&["p"]).await;
+}
+
+/// What containers mount stays in their copies of the mount namespace that they all begin with (ADR 0035).
+#[tokio::test]
+async fn the_namespace_that_containers_begin_with_stays_empty() {
+    needs_root!();
+    let node = Node::new("empty");
+    node.sandbox("p", false).await;
+    let spec = node.container("p", "c", &["sleep", "100000"]);
+    node.runtime.start_container(&spec).await.unwrap();
+    let is_mount_namespace = |path: &PathBuf| fs::read_link(path).is_ok_and(|target| target.to_string_lossy().starts_with("mnt:"));
+    let descriptors = fs::read_dir(shim_of(&node, &spec).join("fd")).unwrap().map(|entry| entry.unwrap().path());
+    let namespaces: Vec<fs::File> = descriptors.filter(is_mount_namespace).map(|path| fs::File::open(path).unwrap()).collect();
+    let [namespace] = namespaces.try_into().unwrap();
+    let look = std::thread::spawn(move || {
+        unshare(CloneFlags::CLONE_FS).unwrap();
+        setns(namespace, CloneFlags::CLONE_NEWNS).unwrap();
+        let names = |path| fs::read_dir(path).unwrap().map(|entry| entry.unwrap().path()).collect::<Vec<_>>();
+        (names("/"), names("/mount"), fs::write("/mount/new", "").unwrap_err().kind())
+    });
+    assert_eq!(look.join().unwrap(), (vec!["/mount".into()], vec![], io::ErrorKind::ReadOnlyFilesystem));
     node.finish(&["p"]).await;
 }
 

@@ -50,8 +50,8 @@ pub fn open_namespaces(intent: &Intent) -> Result<Vec<OwnedFd>, Error> {
 }
 
 /// The namespaces that the first process is made into. Joins the Pod's process namespace for children to come.
-pub fn clone_flags(intent: &Intent) -> Result<u64, Error> {
-    let new = libc::CLONE_NEWNS as u64;
+pub fn clone_flags(intent: &Intent, root: &Root) -> Result<u64, Error> {
+    let new = root.clone_flags();
     if intent.sandbox.spec.host_pid {
         return Ok(new);
     }

@@ -16,6 +16,7 @@ mod command;
 pub(crate) mod confinement;
 pub(crate) mod control;
 mod devices;
+mod empty_namespace;
 mod exec;
 mod init;
 pub(crate) mod inside_root;

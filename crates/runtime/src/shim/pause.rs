@@ -11,7 +11,6 @@ use std::{
 };
 
 use nix::{
-    mount::{MsFlags, mount},
     sys::stat::Mode,
     unistd::{Gid, Uid},
 };
@@ -19,8 +18,7 @@ use nix::{
 use super::{
     capabilities,
     child::{Child, Memory},
-    kernel::{self, Mounted},
-    run,
+    empty_namespace, kernel, run,
 };
 use crate::{
     Error,
@@ -72,14 +70,7 @@ fn make(directory: &Path, cgroup: &str) -> Result<(), Error> {
 fn give_everything_up() -> Result<(), String> {
     let step = |what: &'static str| move |error: nix::errno::Errno| format!("{what}: {error}");
     let failed = |what: &'static str| move |error: std::io::Error| format!("{what}: {error}");
-    mount(None::<&str>, "/", None::<&str>, MsFlags::MS_REC | MsFlags::MS_PRIVATE, None::<&str>).map_err(step("make mounts private"))?;
-    let nothing =
-        kernel::new_filesystem("tmpfs", &[("size", "4096"), ("mode", "0555")], libc::MOUNT_ATTR_NOSUID).map_err(failed("make a root"))?;
-    let tree = nothing.as_fd();
-    // Somewhere that certainly exists; this namespace is nobody else's.
-    kernel::attach(tree, Path::new("/proc")).map_err(failed("attach a root"))?;
-    kernel::set_attributes(Mounted::Tree(tree), libc::MOUNT_ATTR_RDONLY, 0, false).map_err(failed("make the root read-only"))?;
-    kernel::pivot_root(Path::new("/proc")).map_err(failed("change the root"))?;
+    empty_namespace::leave_all_mounts(&[]).map_err(failed("change the root"))?;
     nix::sys::stat::umask(Mode::from_bits_truncate(0o777));
     let _ = nix::sys::prctl::set_name(c"pause");
     kernel::new_session_keyring().map_err(failed("make a keyring"))?;

@@ -1,6 +1,7 @@
 //! The container's mount namespace, put together by its first process: an overlay as root, `/proc`, `/dev`, `/sys`, volumes, masks.
 //!
-//! In: the scratch, the prepared trees, the intent; called in a mount namespace of its own. Out: a process whose root is the container's.
+//! In: the scratch, the prepared trees, the intent; called by a process that was made with `Root::clone_flags`. Out: a process whose root
+//! is the container's.
 //! Never: resolves a path of the image or of a volume while the machine's files can be reached: after `pivot_root` nothing can lead out but
 //! the kernel's own links to what this process has open, and those are not followed (`inside_root`).
 
@@ -15,6 +16,7 @@ use nix::mount::{MsFlags, mount};
 use super::{
     confinement,
     devices::Devices,
+    empty_namespace::{self, EmptyNamespace},
     inside_root,
     kernel::{self, Mounted},
     scratch::{self, Scratch},
@@ -42,16 +44,32 @@ pub struct Root {
 }
 
 impl Root {
-    /// Makes it the calling process's root. The process has just got its mount namespace.
+    /// None: the mount namespace begins as a copy of the machine's. An overlay that is still to be mounted needs the paths of its layers.
+    fn beginning(&self) -> Option<&'static EmptyNamespace> {
+        self.prepared.as_ref().and(EmptyNamespace::prepared())
+    }
+
+    /// What the process that is to `enter` has to be made with.
+    pub fn clone_flags(&self) -> u64 {
+        if self.beginning().is_some() { 0 } else { libc::CLONE_NEWNS as u64 }
+    }
+
+    /// Makes it the calling process's root, in a mount namespace of its own.
     pub fn enter(&self, intent: &Intent) -> Result<(), Error> {
         let security = &intent.spec.security;
+        let mount_point = match self.beginning() {
+            Some(empty) => {
+                empty.enter_copy().map(|()| Path::new(empty_namespace::MOUNT_POINT)).context(|| "make a mount namespace".into())?
+            }
+            None => &intent.mount_point,
+        };
         // Nothing mounted here reaches the machine.
         mount(None::<&str>, "/", None::<&str>, MsFlags::MS_REC | MsFlags::MS_PRIVATE, None::<&str>)
             .context(|| "make mounts private".into())?;
         let revealing = if rootless::is_inside() { self.make_revealing(security.privileged)? } else { Vec::new() };
         let place = || format!("mount an overlay in {} (--data-dir must be on ext4, xfs, btrfs or tmpfs)", intent.mount_point.display());
-        kernel::attach(self.scratch.tree.as_fd(), &intent.mount_point).context(place)?;
-        std::env::set_current_dir(&intent.mount_point).context(place)?;
+        kernel::attach(self.scratch.tree.as_fd(), mount_point).context(place)?;
+        std::env::set_current_dir(mount_point).context(place)?;
         // The upper directory dies with the container, so it need not reach the disk (kernel 5.10; measured: 10 ms saved per container on
         // ext4).
         let overlay = &self.scratch.overlay;

@@ -232,7 +232,7 @@ fn start(directory: &Path, intent: &Intent, layout: &Layout) -> Result<Started, 
     let (near, far) = standard_streams::pair(spec)?;
     let init = Init { intent, layout, root, program, namespaces: init::open_namespaces(intent)?, streams: far };
     let cgroup = cgroup_tree::birthplace(layout, |controller| Some(intent.cgroup_for(layout, controller)))?;
-    let flags = init::clone_flags(intent)?;
+    let flags = init::clone_flags(intent, &init.root)?;
     // Where it shares its processes, others see the child before it has given up its rights: they must not trace it. The exec ends this.
     nix::sys::prctl::set_dumpable(false).context(|| "hide the shim".into())?;
     let child = Child::start(flags, cgroup.as_ref().map(|file| file.as_fd()), init::memory(intent), |report| init.become_program(report));

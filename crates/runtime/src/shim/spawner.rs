@@ -25,6 +25,7 @@ use nix::{
 };
 
 use super::{
+    empty_namespace::EmptyNamespace,
     exec,
     kernel::{self, Mounted},
     pause, run, seccomp, signals,
@@ -33,6 +34,7 @@ use crate::linux::{
     cgroup::Layout,
     device_filter,
     process::ProcessIdentity,
+    rootless,
     spawner::{CONTAINER, EXEC, MAX_REQUEST_BYTES, PAUSE},
 };
 
@@ -79,6 +81,12 @@ fn prepare(option: Option<&OsStr>) -> io::Result<OwnedFd> {
         device_filter::load();
     }
     ProcessIdentity::of(std::process::id() as i32)?;
+    // Without root a container needs the machine's `/proc` and `/sys` in sight to get its own.
+    if !rootless::is_inside()
+        && let Err(error) = EmptyNamespace::prepare()
+    {
+        super::tell(format_args!("spawner: no empty mount namespace, so containers start more slowly the more of them run: {error}"));
+    }
     Ok(socket)
 }
 
