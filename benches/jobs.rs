@@ -11,7 +11,13 @@ mod support;
 use support::Row;
 
 /// Measured in every round.
-const SHORT: [&[&str]; 3] = [&["job", "--completions=10000"], &["job", "--completions=10000", "--quota"], &["jobs", "--jobs=10000"]];
+const SHORT: [&[&str]; 5] = [
+    &["job", "--completions=10000"],
+    &["job", "--completions=10000", "--quota"],
+    &["jobs", "--jobs=10000"],
+    &["job", "--completions=1000", "--parallelism=8"],
+    &["job", "--completions=1000", "--parallelism=8", "--behind=5000"],
+];
 /// Measured once: each takes minutes.
 const LONG: [&[&str]; 12] = [
     &["job", "--completions=100000"],

@@ -46,6 +46,8 @@ fn main() {
     rows.extend(latencies("one-Pod `true` Job, create to Complete", to_complete));
     rows.extend(latencies("one-Pod `echo` Job, create to its first output", |name| runtime.block_on(to_first_output(&jobs, name))));
     rows.extend(idle(&server, "idle server, after those Jobs"));
+    // In the first minute it has cleared up after them.
+    rows.extend(idle(&server, "idle server, in the second minute after them"));
     drop(server);
     rows.push(Row::new("`piecework run` of a `true` Job, exec to exit", "ms", runs()));
     rows.push(Row::new(format!("restart with {OBJECTS} objects of 2 KiB, to ready"), "ms", runtime.block_on(restarts())));

@@ -15,7 +15,7 @@ use tokio::time::Instant;
 
 use super::{
     ContainersOptions,
-    jobs::wait_complete,
+    jobs::{wait_complete, wait_ready},
     report::{Figure, quantile},
 };
 use crate::{
@@ -62,7 +62,7 @@ pub async fn run(options: &ContainersOptions, work_dir: Option<&Path>) -> anyhow
 
 async fn measure(kubeconfig: &Path, options: &ContainersOptions) -> anyhow::Result<Vec<Figure>> {
     let jobs: Api<Job> = Api::default_namespaced(client_of(kubeconfig).await?);
-    let single = |name: String| job(&name, &options.image, json!({"activeDeadlineSeconds": START_DEADLINE_SECONDS}));
+    let single = |name: String| job(&name, &options.image, &["true"], json!({"activeDeadlineSeconds": START_DEADLINE_SECONDS}));
     // The first container also makes the bridge and the rules of the packet filter.
     let hint = || format!("--image: does {} have the program `true`?", options.image);
     seconds_to_complete(&jobs, &single("first".into())?).await.with_context(hint)?;
@@ -70,18 +70,24 @@ async fn measure(kubeconfig: &Path, options: &ContainersOptions) -> anyhow::Resu
     for number in 0..options.single_jobs {
         latencies.push(1000.0 * seconds_to_complete(&jobs, &single(format!("single-{number}"))?).await?);
     }
-    let many = job("many", &options.image, json!({"completions": options.containers, "parallelism": options.parallelism}))?;
+    let mut what = format!("{} containers of one Job, {} at a time", options.containers, options.parallelism);
+    if options.beside > 0 {
+        let sleepers = job("sleepers", &options.image, &["sleep", "1000000"], json!({"parallelism": options.beside}))?;
+        wait_ready(&jobs, &sleepers, options.beside.into()).await.context("--beside")?;
+        what += &format!(", beside {} that sleep", options.beside);
+    }
+    let many = job("many", &options.image, &["true"], json!({"completions": options.containers, "parallelism": options.parallelism}))?;
     let rate = f64::from(options.containers) / seconds_to_complete(&jobs, &many).await?;
     Ok(vec![
         Figure::new("a Job of one container, create to Complete: median", quantile(&mut latencies, 0.5), "ms"),
         Figure::new("a Job of one container, create to Complete: 99th of a hundred", quantile(&mut latencies, 0.99), "ms"),
-        Figure::new(format!("{} containers of one Job, {} at a time: rate", options.containers, options.parallelism), rate, "/s"),
+        Figure::new(format!("{what}: rate"), rate, "/s"),
     ])
 }
 
 /// `spec` without its template. The first Pod that fails ends the measurement.
-fn job(name: &str, image: &str, mut spec: serde_json::Value) -> anyhow::Result<Job> {
-    let container = json!({"name": "main", "image": image, "imagePullPolicy": "IfNotPresent", "command": ["true"]});
+fn job(name: &str, image: &str, command: &[&str], mut spec: serde_json::Value) -> anyhow::Result<Job> {
+    let container = json!({"name": "main", "image": image, "imagePullPolicy": "IfNotPresent", "command": command});
     spec["template"] = json!({"spec": {"restartPolicy": "Never", "containers": [container]}});
     spec["backoffLimit"] = 0.into();
     Ok(serde_json::from_value(json!({"metadata": {"name": name}, "spec": spec}))?)

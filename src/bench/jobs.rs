@@ -2,11 +2,17 @@
 //!
 //! In: a fleet. Out: times and rates. Never: reads how far a Job is by polling: it watches, as a user would.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use anyhow::{Context, bail};
 use futures::{StreamExt, TryStreamExt};
-use k8s_openapi::api::{batch::v1::Job, core::v1::ResourceQuota};
+use k8s_openapi::api::{
+    batch::v1::Job,
+    core::v1::{Pod, ResourceQuota},
+};
 use kube::{
     Api,
     api::{PostParams, WatchEvent, WatchParams},
@@ -41,11 +47,22 @@ fn is_complete(job: &Job) -> anyhow::Result<bool> {
 
 /// Follows the Jobs of the namespace from a version on until `wanted` of them are complete.
 pub async fn wait_complete(jobs: &Api<Job>, version: String, wanted: usize) -> anyhow::Result<()> {
-    follow(jobs, version, wanted, &mut |_| {}).await
+    follow(jobs, version, wanted, &mut is_complete).await
 }
 
-/// The same; `look` sees every version of them.
-async fn follow(jobs: &Api<Job>, mut version: String, wanted: usize, look: &mut (dyn FnMut(&Job) + Send)) -> anyhow::Result<()> {
+/// Creates a Job, and returns when so many of its Pods are ready.
+pub async fn wait_ready(jobs: &Api<Job>, job: &Job, pods: i32) -> anyhow::Result<()> {
+    let version = jobs.create(&PostParams::default(), job).await?.metadata.resource_version.unwrap_or_default();
+    follow(jobs, version, 1, &mut |job| Ok(is_complete(job)? || job.status.as_ref().and_then(|status| status.ready) == Some(pods))).await
+}
+
+/// Until `wanted` Jobs were done. `is_done` sees every version of them.
+async fn follow(
+    jobs: &Api<Job>,
+    mut version: String,
+    wanted: usize,
+    is_done: &mut (dyn FnMut(&Job) -> anyhow::Result<bool> + Send),
+) -> anyhow::Result<()> {
     let mut complete: BTreeMap<String, ()> = BTreeMap::new();
     loop {
         let mut events = jobs.watch(&WatchParams::default(), &version).await?.boxed();
@@ -55,12 +72,37 @@ async fn follow(jobs: &Api<Job>, mut version: String, wanted: usize, look: &mut 
             }
             let (WatchEvent::Added(job) | WatchEvent::Modified(job)) = event else { continue };
             version = job.metadata.resource_version.clone().unwrap_or_default();
-            look(&job);
-            if is_complete(&job)? {
+            if is_done(&job)? {
                 complete.insert(job.metadata.name.unwrap_or_default(), ());
                 if complete.len() == wanted {
                     return Ok(());
                 }
+            }
+        }
+    }
+}
+
+/// Returns when all Pods of a Job were told that no node is for them.
+async fn crowd(jobs: &Api<Job>, pods: u32) -> anyhow::Result<()> {
+    let size = i32::try_from(pods).context("--behind: too many Pods")?;
+    let mut job = job("crowd", size, size, "NonIndexed")?;
+    let template = job.spec.as_mut().and_then(|spec| spec.template.spec.as_mut()).expect("the Job has just been made");
+    template.node_selector = Some([("bench.piecework.dev/nowhere".into(), "true".into())].into());
+    let mut version = jobs.create(&PostParams::default(), &job).await?.metadata.resource_version.unwrap_or_default();
+    let (api, mut told) = (Api::<Pod>::default_namespaced(jobs.clone().into_client()), BTreeSet::new());
+    loop {
+        let mut events = api.watch(&WatchParams::default().labels("job-name=crowd"), &version).await?.boxed();
+        while let Some(event) = events.try_next().await? {
+            if let WatchEvent::Error(status) = &event {
+                bail!("the watch of Pods has ended: {}", status.message);
+            }
+            let WatchEvent::Modified(pod) = event else { continue };
+            version = pod.metadata.resource_version.clone().unwrap_or_default();
+            if piecework_api::pod::condition(&pod, "PodScheduled").is_some()
+                && told.insert(pod.metadata.name)
+                && told.len() == pods as usize
+            {
+                return Ok(());
             }
         }
     }
@@ -74,12 +116,16 @@ pub async fn one(fleet: &Fleet, options: &JobOptions) -> anyhow::Result<Vec<Figu
         let quotas: Api<ResourceQuota> = Api::default_namespaced(fleet.client().await?);
         quotas.create(&PostParams::default(), &serde_json::from_value(quota)?).await?;
     }
+    if let Some(pods) = options.behind.filter(|pods| *pods > 0) {
+        crowd(&jobs, pods).await?;
+    }
     let (mut largest_status, mut peak_halfway) = (0, None);
     let mut look = |job: &Job| {
         largest_status = largest_status.max(serde_json::to_vec(&job.status).map_or(0, |text| text.len()));
         if job.status.as_ref().and_then(|status| status.succeeded) >= Some(options.completions / 2) {
             peak_halfway.get_or_insert_with(|| resident_mebibytes("VmHWM"));
         }
+        is_complete(job)
     };
     let (begun, used_before) = (Instant::now(), processor_time().unwrap_or_default());
     let created = jobs.create(&PostParams::default(), &job).await?;
@@ -89,7 +135,8 @@ pub async fn one(fleet: &Fleet, options: &JobOptions) -> anyhow::Result<Vec<Figu
     if status.succeeded != Some(options.completions) {
         bail!("counted {:?} of {}", status.succeeded, options.completions);
     }
-    let under = if options.quota { ", under a quota" } else { "" };
+    let behind = options.behind.map(|pods| format!(", behind {pods} that fit nowhere")).unwrap_or_default();
+    let under = if options.quota { ", under a quota" } else { &behind };
     let what = format!("one Indexed Job, {} completions, parallelism {}{under}", options.completions, options.parallelism);
     let mut figures = vec![
         Figure::new(format!("{what}: create to Complete"), time.as_secs_f64(), "s"),

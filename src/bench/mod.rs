@@ -72,6 +72,9 @@ pub struct JobOptions {
     /// Under a ResourceQuota with room for all Pods, which is charged for each.
     #[arg(long)]
     pub quota: bool,
+    /// Behind so many Pods of another Job that wait for a node which does not exist.
+    #[arg(long, value_name = "PODS", conflicts_with = "quota")]
+    pub behind: Option<u32>,
     #[command(flatten)]
     pub cluster: ClusterOptions,
     #[command(flatten)]
@@ -163,6 +166,9 @@ pub struct ContainersOptions {
     /// Jobs of one container, one after the other.
     #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..))]
     pub single_jobs: u32,
+    /// Containers of another Job that sleep while the large one runs; the image must have `sleep`.
+    #[arg(long, value_name = "CONTAINERS", default_value_t = 0)]
+    pub beside: u16,
     /// Where images are kept, and without --work-dir where the measured server works [default: as for `server`].
     #[arg(long, value_name = "DIR")]
     pub data_dir: Option<PathBuf>,
