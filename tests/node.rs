@@ -130,7 +130,8 @@ fn a_disk_without_any_room() {
     // The server's standard error goes there too.
     symlink(disk.0.join("log"), directory.path().join("data.log")).unwrap();
     fixture::import_busybox(&disk.0);
-    let mut server = Server::start_in(&disk.0, &["--eviction-hard=nodefs.available<1"]);
+    // With any threshold the Pod would be evicted, if the node happened to look while the disk is full.
+    let mut server = Server::start_in(&disk.0, &["--eviction-hard="]);
     let k = Kubectl::new(&newest_kubectl(), &server, "no-room");
     let (go, said) = (directory.path().join("go"), directory.path().join("said"));
     assert!(Command::new("mkfifo").args([&go, &said]).status().unwrap().success());
