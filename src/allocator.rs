@@ -1,61 +1,99 @@
 //! The allocator of the whole process: which library a block comes from.
 //!
-//! In: sizes and alignments. Out: blocks. Never: a state of its own: a block's size says whose it is.
+//! In: sizes and alignments. Out: blocks. Never: a record of blocks in use: a block's layout says whose it is.
 //!
 //! Objects are trees of small blocks, which mimalloc is made for.
 
 use std::{
     alloc::{GlobalAlloc, Layout, System},
     ops::RangeInclusive,
+    ptr::NonNull,
 };
 
 use mimalloc::MiMalloc;
+
+use crate::spare_blocks::{self, Class, LARGEST_SPARE_BLOCK, SPARE_BYTES_OF_A_CLASS};
 
 #[global_allocator]
 static ALLOCATOR: Allocator = Allocator;
 
 /// Sizes that the C library serves. mimalloc gives nothing of a page back while one block of it is in use, and has pages for each size and
 /// thread: of 32 KiB (.cargo/config.toml), but for these of 256 KiB and more.
-const MIDDLE_SIZES: RangeInclusive<usize> = (4 << 10) + 1..=512 << 10;
+const MIDDLE_SIZES: RangeInclusive<usize> = LARGEST_SPARE_BLOCK + 1..=512 << 10;
 
 // Of mimalloc's own interface, which the crate shows only in part.
 unsafe extern "C" {
     safe fn mi_malloc(size: usize) -> *mut u8;
+    fn mi_free(block: *mut u8);
     safe fn mi_collect(force: bool);
     safe fn mi_thread_set_in_threadpool();
 }
 
 struct Allocator;
 
-fn is_middle(size: usize) -> bool {
-    MIDDLE_SIZES.contains(&size)
+/// Where a block comes from.
+#[derive(Clone, Copy, PartialEq)]
+enum Source {
+    /// The thread's spare blocks, or else mimalloc.
+    Spare(Class),
+    Library,
+    Mimalloc,
 }
 
-// SAFETY: callers name the size that a block was asked for, so it goes back to the library that it came from.
+impl Source {
+    #[inline]
+    fn of(layout: Layout) -> Source {
+        match Class::of(layout.size()) {
+            Some(class) if layout.align() <= spare_blocks::ALIGNMENT => Source::Spare(class),
+            _ if MIDDLE_SIZES.contains(&layout.size()) => Source::Library,
+            _ => Source::Mimalloc,
+        }
+    }
+}
+
+// SAFETY: callers name the layout that a block was asked for, so it goes back to where it came from.
 unsafe impl GlobalAlloc for Allocator {
+    #[inline]
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
-        match layout.size() {
-            size if is_middle(size) => unsafe { System.alloc(layout) },
-            // All its blocks are aligned so. To ask for it leads those above 1 KiB a slow way.
-            size if layout.align() <= align_of::<usize>() => mi_malloc(size),
-            _ => unsafe { MiMalloc.alloc(layout) },
+        match Source::of(layout) {
+            // mimalloc aligns these by itself. To ask for it leads those above 1 KiB a slow way.
+            Source::Spare(class) => spare_blocks::take(class).map_or_else(|| mi_malloc(class.bytes()), NonNull::as_ptr),
+            Source::Library => unsafe { System.alloc(layout) },
+            Source::Mimalloc => unsafe { MiMalloc.alloc(layout) },
         }
     }
 
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
-        unsafe { if is_middle(layout.size()) { System.alloc_zeroed(layout) } else { MiMalloc.alloc_zeroed(layout) } }
+        match Source::of(layout) {
+            Source::Spare(_) => unsafe {
+                let block = self.alloc(layout);
+                if !block.is_null() {
+                    block.write_bytes(0, layout.size());
+                }
+                block
+            },
+            Source::Library => unsafe { System.alloc_zeroed(layout) },
+            Source::Mimalloc => unsafe { MiMalloc.alloc_zeroed(layout) },
+        }
     }
 
+    #[inline]
     unsafe fn dealloc(&self, block: *mut u8, layout: Layout) {
-        unsafe { if is_middle(layout.size()) { System.dealloc(block, layout) } else { MiMalloc.dealloc(block, layout) } }
+        match Source::of(layout) {
+            Source::Spare(class) if unsafe { spare_blocks::put(class, NonNull::new_unchecked(block)) } => {}
+            Source::Library => unsafe { System.dealloc(block, layout) },
+            Source::Spare(_) | Source::Mimalloc => unsafe { mi_free(block) },
+        }
     }
 
     unsafe fn realloc(&self, block: *mut u8, layout: Layout, size: usize) -> *mut u8 {
-        match (is_middle(layout.size()), is_middle(size)) {
-            (false, false) => unsafe { MiMalloc.realloc(block, layout, size) },
-            (true, true) => unsafe { System.realloc(block, layout, size) },
-            _ => unsafe {
-                let new = self.alloc(Layout::from_size_align_unchecked(size, layout.align()));
+        let wanted = unsafe { Layout::from_size_align_unchecked(size, layout.align()) };
+        match Some(Source::of(layout)).filter(|source| *source == Source::of(wanted)) {
+            Some(Source::Spare(_)) => block,
+            Some(Source::Library) => unsafe { System.realloc(block, layout, size) },
+            Some(Source::Mimalloc) => unsafe { MiMalloc.realloc(block, layout, size) },
+            None => unsafe {
+                let new = self.alloc(wanted);
                 if !new.is_null() {
                     new.copy_from_nonoverlapping(block, size.min(layout.size()));
                     self.dealloc(block, layout);
@@ -75,14 +113,26 @@ pub fn one_heap_for_all_threads() {
     }
 }
 
-/// From now on this thread takes few half-empty pages for its own, and leaves the others to everybody. A worker that computes aside hands
-/// its tasks to another thread for good, and what is freed later in the pages that it owns would serve nobody.
-pub fn share_pages() {
+/// For the beginning of a thread of the runtime. It keeps spare blocks. And it takes few half-empty pages for its own: a worker that
+/// computes aside hands its tasks to another thread for good, and what is freed later in the pages that it owns would serve nobody.
+pub fn thread_begins() {
     mi_thread_set_in_threadpool();
+    keep_spare(SPARE_BYTES_OF_A_CLASS);
 }
 
-/// Gives the kernel what is free of this thread's small blocks.
+/// Whoever has called [`thread_begins`] has to call this, or its spare blocks are lost.
+pub fn thread_ends() {
+    keep_spare(0);
+}
+
+fn keep_spare(bytes_of_a_class: usize) {
+    // SAFETY: spare blocks are mimalloc's, and nobody else has them.
+    spare_blocks::reset(bytes_of_a_class, |block| unsafe { mi_free(block.as_ptr()) });
+}
+
+/// Gives the kernel what is free of this thread's small blocks. For a thread of the runtime.
 pub fn collect() {
+    keep_spare(SPARE_BYTES_OF_A_CLASS);
     mi_collect(true);
 }
 
@@ -102,7 +152,8 @@ mod tests {
     #[test]
     fn a_block_keeps_its_content_and_alignment_from_any_size_to_any_other() {
         let (least, most) = MIDDLE_SIZES.into_inner();
-        let sizes = [1, 24, least - 1, least, most, most + 1];
+        let sizes = [1, 17, 24, 129, 160, least - 1, least, most, most + 1];
+        thread_begins();
         for (from, to) in sizes.into_iter().flat_map(|from| sizes.map(|to| (from, to))) {
             for align in [1, 8, 16, 4096] {
                 let layout = |size| Layout::from_size_align(size, align).expect("a power of two");
@@ -116,5 +167,25 @@ mod tests {
                 }
             }
         }
+        thread_ends();
+    }
+
+    #[test]
+    fn a_spare_block_comes_back_first_and_cleared_if_that_is_asked() {
+        let layout = Layout::new::<[u8; 100]>();
+        thread_begins();
+        // SAFETY: as above.
+        unsafe {
+            let blocks = [(); 2].map(|()| ALLOCATOR.alloc(layout));
+            for block in blocks {
+                block.write_bytes(7, layout.size());
+                ALLOCATOR.dealloc(block, layout);
+            }
+            let again = ALLOCATOR.alloc_zeroed(layout);
+            assert_eq!((again, again.cast::<[u8; 100]>().read()), (blocks[1], [0; 100]));
+            ALLOCATOR.dealloc(again, layout);
+        }
+        thread_ends();
+        assert_eq!(Class::of(layout.size()).and_then(spare_blocks::take), None);
     }
 }

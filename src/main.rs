@@ -26,6 +26,7 @@ mod retries;
 mod run;
 mod server;
 mod signals;
+mod spare_blocks;
 mod store;
 mod token;
 mod verbs;
@@ -95,7 +96,8 @@ fn main() -> ExitCode {
         log.start(std::io::stderr());
     }
     let mut builder = tokio::runtime::Builder::new_multi_thread();
-    builder.on_thread_start(allocator::share_pages).on_thread_park(idle_memory::before_sleep).enable_all();
+    builder.on_thread_start(allocator::thread_begins).on_thread_stop(allocator::thread_ends);
+    builder.on_thread_park(idle_memory::before_sleep).enable_all();
     let runtime = match blocking_threads::runtime(&mut builder) {
         Ok(runtime) => runtime,
         Err(error) => {
