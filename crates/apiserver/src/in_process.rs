@@ -46,7 +46,8 @@ where
     }
 
     fn call(&mut self, request: Request<B>) -> Self::Future {
-        let answer = AbortOnDropHandle::new(tokio::spawn(self.handle(request.map(Body::new))));
+        // In a box: tokio moves it a dozen times.
+        let answer = AbortOnDropHandle::new(tokio::spawn(Box::pin(self.handle(request.map(Body::new)))));
         let answered = |ended: Result<_, tokio::task::JoinError>| async move {
             match ended.map_err(tokio::task::JoinError::try_into_panic) {
                 Ok(response) => Ok(response),

@@ -174,7 +174,21 @@ impl Map {
 
 #[inline]
 fn position(list: &[(Text, Value)], name: &str) -> Option<usize> {
-    list.iter().position(|(known, _)| known.len() == name.len() && known.as_str() == name)
+    list.iter().position(|(known, _)| is_same(known.as_bytes(), name.as_bytes()))
+}
+
+/// As `==`. Most names are two words at most, which are compared sooner than the C library is called.
+#[inline]
+fn is_same(one: &[u8], other: &[u8]) -> bool {
+    fn by_ends<const N: usize>(one: &[u8], other: &[u8]) -> bool {
+        one.first_chunk::<N>() == other.first_chunk() && one.last_chunk::<N>() == other.last_chunk()
+    }
+    one.len() == other.len()
+        && match one.len() {
+            4..8 => by_ends::<4>(one, other),
+            8..=16 => by_ends::<8>(one, other),
+            _ => one == other,
+        }
 }
 
 /// Names with their values.
@@ -257,5 +271,23 @@ impl Eq for Map {}
 impl fmt::Debug for Map {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         formatter.debug_map().entries(self).finish()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn names_differ_by_any_one_byte() {
+        for length in 0..40 {
+            let name = vec![b'a'; length];
+            assert!(is_same(&name, &name) && !is_same(&name, &[&name[..], b"a"].concat()), "{length}");
+            for at in 0..length {
+                let mut other = name.clone();
+                other[at] = b'b';
+                assert!(!is_same(&name, &other), "{at} of {length}");
+            }
+        }
     }
 }

@@ -88,15 +88,59 @@ impl<'a> Scanner<'a> {
 /// How many bytes come before the first that a string cannot hold as it is: a quote, a backslash, a control character.
 #[inline]
 pub(crate) fn plain_length(bytes: &[u8]) -> usize {
-    let every = |byte: u8| u64::from_le_bytes([byte; 8]);
-    // Sets the high bit of the first byte that is less than the bound, and of none before it.
-    let less = |word: u64, bound: u8| word.wrapping_sub(every(bound)) & !word & every(0x80);
     let (words, rest) = bytes.as_chunks::<8>();
-    for (passed, word) in words.iter().copied().map(u64::from_le_bytes).enumerate() {
-        let found = less(word, b' ') | less(word ^ every(b'"'), 1) | less(word ^ every(b'\\'), 1);
-        if found != 0 {
-            return 8 * passed + found.trailing_zeros() as usize / 8;
+    for (passed, word) in words.iter().take(SHORT_WORDS).enumerate() {
+        if let Some(place) = first_special(*word) {
+            return 8 * passed + place;
         }
     }
-    8 * words.len() + rest.iter().take_while(|byte| !matches!(byte, ..b' ' | b'"' | b'\\')).count()
+    match bytes.last_chunk::<8>() {
+        None => rest.iter().take_while(|byte| !is_special(**byte)).count(),
+        Some(last) if words.len() < SHORT_WORDS => bytes.len() - 8 + first_special(*last).unwrap_or(8),
+        Some(_) => 8 * SHORT_WORDS + long_plain_length(&bytes[8 * SHORT_WORDS..]),
+    }
+}
+
+/// Words of eight bytes within which most strings end.
+const SHORT_WORDS: usize = 8;
+
+/// Blocks without an early end are what the compiler makes vector instructions of.
+fn long_plain_length(bytes: &[u8]) -> usize {
+    let is_plain = |block: &&[u8; 32]| !block.iter().fold(false, |found, byte| found | is_special(*byte));
+    let passed = 32 * bytes.as_chunks().0.iter().take_while(is_plain).count();
+    passed + bytes[passed..].iter().take_while(|byte| !is_special(**byte)).count()
+}
+
+#[inline]
+fn is_special(byte: u8) -> bool {
+    (byte < b' ') | (byte == b'"') | (byte == b'\\')
+}
+
+#[inline]
+fn first_special(word: [u8; 8]) -> Option<usize> {
+    let (word, every) = (u64::from_le_bytes(word), |byte: u8| u64::from_le_bytes([byte; 8]));
+    // Sets the high bit of the first byte that is less than the bound, and of none before it.
+    let less = |word: u64, bound: u8| word.wrapping_sub(every(bound)) & !word & every(0x80);
+    let found = less(word, b' ') | less(word ^ every(b'"'), 1) | less(word ^ every(b'\\'), 1);
+    (found != 0).then(|| found.trailing_zeros() as usize / 8)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_first_special_byte_is_found_at_every_place_of_every_length() {
+        for length in 0..200 {
+            let plain = Vec::from_iter(b" !#[]\x7f\x80\xa2\xff".iter().copied().cycle().take(length));
+            assert_eq!(plain_length(&plain), length);
+            for (at, special) in (0..length).flat_map(|at| [0, 0x1f, b'"', b'\\'].map(|special| (at, special))) {
+                let mut text = plain.clone();
+                text[at] = special;
+                assert_eq!(plain_length(&text), at, "{special} at {at} of {length}");
+                text[length - 1] = special;
+                assert_eq!(plain_length(&text), at, "{special} at {at} and at the end of {length}");
+            }
+        }
+    }
 }

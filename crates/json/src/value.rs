@@ -69,6 +69,7 @@ impl Value {
         self.as_number()?.as_f64()
     }
 
+    #[inline]
     pub fn as_str(&self) -> Option<&str> {
         if let Value::String(text) = self { Some(text) } else { None }
     }
@@ -143,6 +144,7 @@ impl Step for usize {
 }
 
 impl Step for str {
+    #[inline]
     fn of<'v>(&self, value: &'v Value) -> Option<&'v Value> {
         value.as_object()?.get(self)
     }

@@ -254,6 +254,10 @@ impl Memory {
     pub(super) fn list(&self, prefix: &str, start: Option<&str>, limit: usize, at: Option<Revision>, past: &Past) -> Result<Page, Error> {
         let revision = at.unwrap_or(self.revision);
         self.check_known(revision)?;
+        // As those of quotas mostly are, which every write asks for. There are far fewer directories to search than keys.
+        if revision == self.revision && prefix.ends_with('/') && self.sizes.is_empty(prefix) {
+            return Ok(page(std::iter::empty(), limit, revision));
+        }
         let from = start.map_or(prefix, |start| start.max(prefix));
         // The first change after `revision` tells a key's state at it.
         let earlier = past.iter().filter(|(key, _)| &***key >= from);

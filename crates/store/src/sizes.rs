@@ -29,7 +29,16 @@ impl Sizes {
     }
 
     pub(super) fn held(&self, directory: &str) -> Held {
+        Held { all: self.all, in_directory: self.below(directory).sum() }
+    }
+
+    /// Whether nothing lies in the directory, or below it.
+    pub(super) fn is_empty(&self, directory: &str) -> bool {
+        self.below(directory).next().is_none()
+    }
+
+    fn below(&self, directory: &str) -> impl Iterator<Item = usize> {
         let from = self.by_directory.range::<str, _>((Bound::Included(directory), Bound::Unbounded));
-        Held { all: self.all, in_directory: from.take_while(|(below, _)| below.starts_with(directory)).map(|(_, bytes)| bytes).sum() }
+        from.take_while(move |(below, _)| below.starts_with(directory)).map(|(_, bytes)| *bytes)
     }
 }

@@ -75,10 +75,13 @@ fn identity(kind: &Kind, object: &Value, errors: &mut Vec<FieldError>) {
 
 /// Labels and annotations of an object or a template.
 pub fn labels_and_annotations(metadata: &Value, path: &str, errors: &mut Vec<FieldError>) {
-    labels(&metadata["labels"], &format!("{path}.labels"), errors);
-    let path = format!("{path}.annotations");
+    if let Some(given) = metadata.get("labels") {
+        labels(given, &[path, ".labels"].concat(), errors);
+    }
+    let Some(annotations) = metadata.get("annotations") else { return };
+    let path = [path, ".annotations"].concat();
     let mut bytes = 0;
-    for (key, value) in entries(&metadata["annotations"]) {
+    for (key, value) in entries(annotations) {
         // Annotation keys may be upper case anywhere, also in the prefix.
         errors.extend(names::qualified_name(&key.to_lowercase()).into_iter().map(|why| FieldError::invalid(&path, key.as_str(), why)));
         bytes += key.len() + value.as_str().map_or(0, str::len);

@@ -264,8 +264,8 @@ impl<K: Resource> Cache<K> {
         deltas
     }
 
-    pub(super) fn put(&self, object: K) -> Vec<Delta<K>> {
-        self.write().put(object_key(object.meta()), Arc::new(object))
+    pub(super) fn put(&self, object: Arc<K>) -> Vec<Delta<K>> {
+        self.write().put(object_key(object.meta()), object)
     }
 
     pub(super) fn delete(&self, key: &str) -> Vec<Delta<K>> {

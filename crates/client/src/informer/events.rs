@@ -25,8 +25,8 @@ const KEPT_LINE_BYTES: usize = 16 << 10;
 
 #[derive(Debug, PartialEq)]
 pub(super) enum Event<K> {
-    /// Added or modified.
-    Put(K),
+    /// Added or modified. In a box: a Pod has kilobytes, and each future on its way would copy them.
+    Put(Box<K>),
     Deleted(Box<ObjectMeta>),
     /// The resource version that the watch has come to.
     Bookmark(Option<String>),
@@ -89,7 +89,7 @@ fn decode<K>(line: &str, decoder: Decoder<K>) -> Result<Event<K>, Error> {
 
 fn event<K>((r#type, object): (&str, &str), decoder: Decoder<K>) -> Result<Event<K>, Error> {
     match r#type {
-        "ADDED" | "MODIFIED" => decoder(object).map(Event::Put).map_err(Error::SerdeError),
+        "ADDED" | "MODIFIED" => decoder(object).map(|object| Event::Put(Box::new(object))).map_err(Error::SerdeError),
         "DELETED" => Ok(Event::Deleted(Box::new(metadata(object)?))),
         "BOOKMARK" => Ok(Event::Bookmark(metadata(object)?.resource_version)),
         "ERROR" => Err(serde_json::from_str(object).map_or_else(Error::SerdeError, Error::Api)),
@@ -133,7 +133,7 @@ mod tests {
 
     #[tokio::test]
     async fn events_are_read_however_they_are_written() {
-        let put = || Some(Event::Put(json!({"a": {}})));
+        let put = || Some(Event::Put(Box::new(json!({"a": {}}))));
         let named = Box::new(ObjectMeta { name: Some("p".into()), ..ObjectMeta::default() });
         let rows = [
             (r#"{"type":"ADDED","object":{"a":{}}}"#, put()),
@@ -158,7 +158,7 @@ mod tests {
         let owned = json!({"metadata": {"annotations": note, "managedFields": owners, "name": "j"}, "spec": spec});
         for sent in [&owned, &bare] {
             let line = format!(r#"{{"type":"ADDED","object":{sent}}}"#);
-            assert_eq!(events(&line).next::<Value>(whole).await.unwrap(), Some(Event::Put(bare.clone())), "{line}");
+            assert_eq!(events(&line).next::<Value>(whole).await.unwrap(), Some(Event::Put(Box::new(bare.clone()))), "{line}");
         }
     }
 

@@ -118,12 +118,11 @@ where
         self.decoder = decoder;
     }
 
-    fn reduced(&self, mut object: K) -> K {
+    fn reduce(&self, object: &mut K) {
         object.meta_mut().managed_fields = None;
         if let Some(transform) = &self.transform {
-            transform(&mut object);
+            transform(object);
         }
-        object
     }
 
     /// Makes `Cache::by_index(name, …)` answer; an object is found under every value the function gives for it.
@@ -191,8 +190,9 @@ where
                 Err(_) => return Err(PageError::Failed("no answer in time".to_owned())),
             };
             for text in page.items.into_iter().flatten() {
-                let object = (self.decoder)(text.get()).map_err(|error| PageError::Failed(error.to_string()))?;
-                objects.push(self.cache.shared(self.reduced(object)));
+                let mut object = (self.decoder)(text.get()).map_err(|error| PageError::Failed(error.to_string()))?;
+                self.reduce(&mut object);
+                objects.push(self.cache.shared(object));
             }
             match page.metadata.continue_.filter(|token| !token.is_empty()) {
                 Some(token) => parameters.continue_token = Some(token),
@@ -272,7 +272,10 @@ where
 
     fn handle(&mut self, event: Event<K>, version: &mut String) {
         let (newer, deltas) = match event {
-            Event::Put(object) => (object.meta().resource_version.clone(), self.cache.put(self.reduced(object))),
+            Event::Put(mut object) => {
+                self.reduce(&mut object);
+                (object.meta().resource_version.clone(), self.cache.put(object.into()))
+            }
             Event::Deleted(metadata) => (metadata.resource_version.clone(), self.cache.delete(&object_key(&metadata))),
             Event::Bookmark(newer) => (newer, Vec::new()),
         };
