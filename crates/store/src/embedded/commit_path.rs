@@ -9,7 +9,7 @@ use std::thread::JoinHandle;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 
 use super::committer::{Committer, Reply, Request};
-use super::gathering::{Gathering, are_enough};
+use super::gathering::{Enough, Gathering};
 use super::options::{CommitMode, QUEUED_REQUESTS};
 use crate::error::Error;
 use crate::model::{Committed, Revision, Transaction};
@@ -24,6 +24,7 @@ pub(super) struct CommitterThread {
     requests: mpsc::Sender<Request>,
     /// Bounds the queue: a request holds a slot until the committer takes it.
     slots: Arc<Semaphore>,
+    enough: Arc<Enough>,
     thread: Option<JoinHandle<()>>,
 }
 
@@ -31,19 +32,20 @@ impl CommitterThread {
     fn start(committer: Committer) -> Result<Self, Error> {
         let (requests, queue) = mpsc::channel();
         let slots = Arc::new(Semaphore::new(QUEUED_REQUESTS));
-        let counted = Arc::clone(&slots);
+        let enough = Arc::<Enough>::default();
+        let (counted, told) = (Arc::clone(&slots), Arc::clone(&enough));
         let thread = std::thread::Builder::new()
             .name("store-committer".into())
-            .spawn(move || committer.run(&queue, Gathering::for_this_thread(move || waiting(&counted))))
+            .spawn(move || committer.run(&queue, Gathering::for_this_thread(move || waiting(&counted), told)))
             .map_err(|cause| Error::backend("start the committer", cause))?;
-        Ok(CommitterThread { requests, slots, thread: Some(thread) })
+        Ok(CommitterThread { requests, slots, enough, thread: Some(thread) })
     }
 
     async fn submit<T>(&self, request: impl FnOnce(Reply<T>, OwnedSemaphorePermit) -> Request) -> Result<T, Error> {
         let slot = Arc::clone(&self.slots).acquire_owned().await.map_err(|_| Error::Closed)?;
         let (reply, answer) = oneshot::channel();
         self.requests.send(request(reply, slot)).map_err(|_| Error::Closed)?;
-        if let Some(committer) = self.thread.as_ref().filter(|_| are_enough(waiting(&self.slots))) {
+        if let Some(committer) = self.thread.as_ref().filter(|_| self.enough.are(waiting(&self.slots))) {
             committer.thread().unpark();
         }
         answer.await.map_err(|_| Error::Closed)?

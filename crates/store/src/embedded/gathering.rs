@@ -5,11 +5,11 @@
 
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::thread::{self, Thread};
-use std::time::Duration;
 
-use super::options::{GATHERED_TRANSACTIONS, GATHERING_PATIENCE, MonotonicClock, monotonic_clock};
+use super::group_target::GroupTarget;
+use super::options::{MonotonicClock, monotonic_clock};
 
 /// By so much the committer is less nice than the rest of its process.
 const PRECEDENCE: i32 = 10;
@@ -21,43 +21,52 @@ const SCOUT_OFFERS: usize = 16;
 pub(super) struct Gathering {
     /// How many requests there are. Whoever makes them enough has to unpark the committer.
     waiting: Box<dyn Fn() -> usize>,
+    enough: Arc<Enough>,
+    target: GroupTarget,
     scout: Scout,
-    patience: Duration,
     clock: MonotonicClock,
     /// How many there were the last time.
     last: usize,
 }
 
-/// Whether so many need not wait for more.
-pub(super) fn are_enough(waiting: usize) -> bool {
-    waiting >= GATHERED_TRANSACTIONS
+/// How many requests the committer waits for, as those who send them see it.
+#[derive(Default)]
+pub(super) struct Enough(AtomicUsize);
+
+impl Enough {
+    pub(super) fn are(&self, waiting: usize) -> bool {
+        waiting >= self.0.load(Ordering::Relaxed)
+    }
 }
 
 impl Gathering {
     /// Makes the calling thread one that gets a processor as soon as it wakes up. A sync wakes it several times, for a few microseconds,
     /// and each time it would stand behind those who prepare more writes, until they have run out of work.
-    pub(super) fn for_this_thread(waiting: impl Fn() -> usize + 'static) -> Self {
+    pub(super) fn for_this_thread(waiting: impl Fn() -> usize + 'static, enough: Arc<Enough>) -> Self {
         let scout = Scout::start(thread::current()).unwrap_or_else(|error| {
             tracing::warn!(%error, "no thread to look for an idle processor: the store syncs more often");
             Scout::absent()
         });
         // SAFETY: no memory is involved. On Linux it concerns this thread alone; without the right to, that stays as it is.
         unsafe { libc::nice(-PRECEDENCE) };
-        Gathering { waiting: Box::new(waiting), scout, patience: GATHERING_PATIENCE, clock: monotonic_clock(), last: 0 }
+        Gathering { waiting: Box::new(waiting), enough, target: GroupTarget::default(), scout, clock: monotonic_clock(), last: 0 }
     }
 
     /// For who has just taken the first request of a group.
     pub(super) fn wait(&mut self) {
-        let is_short = || !are_enough((self.waiting)());
+        let (enough, patience) = self.target.next();
+        self.enough.0.store(enough, Ordering::Relaxed);
+        let is_short = || (self.waiting)() < enough;
         let is_alone = self.last.max((self.waiting)()) <= 1;
         if !is_alone && is_short() {
             self.scout.send();
-            let end = (self.clock)() + self.patience;
+            let end = (self.clock)() + patience;
             while let Some(rest) = end.checked_sub((self.clock)()).filter(|_| is_short() && self.scout.is_away()) {
                 thread::park_timeout(rest);
             }
         }
         self.last = (self.waiting)();
+        self.target.observe(self.last);
     }
 }
 
@@ -118,35 +127,36 @@ impl Drop for Scout {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::atomic::{AtomicU64, AtomicUsize};
+    use std::sync::atomic::AtomicU32;
+    use std::time::Duration;
 
+    use super::super::options::{GATHERED_TRANSACTIONS, GATHERING_PATIENCE};
     use super::*;
 
-    /// Out: how often it has looked at the clock, each time a second later. One more request has come by then, and no processor is ever
-    /// idle.
-    fn looks(last: usize, waiting: usize, patience_seconds: u64) -> u64 {
-        let (seconds, waiting) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicUsize::new(waiting)));
-        let (looks, coming) = (Arc::clone(&seconds), Arc::clone(&waiting));
+    /// Out: how often it has looked at the clock, each time `step` later. One more request has come by then, and no processor is ever idle.
+    fn looks(last: usize, waiting: usize, step: Duration) -> usize {
+        let (steps, waiting) = (Arc::new(AtomicU32::new(0)), Arc::new(AtomicUsize::new(waiting)));
+        let (looks, coming) = (Arc::clone(&steps), Arc::clone(&waiting));
         let clock = Arc::new(move || {
             coming.fetch_add(1, Ordering::Relaxed);
             thread::current().unpark();
-            Duration::from_secs(seconds.fetch_add(1, Ordering::Relaxed))
+            step * steps.fetch_add(1, Ordering::Relaxed)
         });
         let scout = Scout { thread: Some(thread::current()), errand: Arc::default() };
-        let (waiting, patience) = (Box::new(move || waiting.load(Ordering::Relaxed)), Duration::from_secs(patience_seconds));
-        Gathering { waiting, scout, patience, clock, last }.wait();
-        looks.load(Ordering::Relaxed)
+        let waiting = Box::new(move || waiting.load(Ordering::Relaxed));
+        Gathering { waiting, enough: Arc::default(), target: GroupTarget::default(), scout, clock, last }.wait();
+        looks.load(Ordering::Relaxed) as usize
     }
 
     #[test]
     fn on_a_busy_machine_writes_wait_for_company_but_not_for_ever() {
-        let (enough, long) = (GATHERED_TRANSACTIONS, 1000);
+        let (enough, soon) = (GATHERED_TRANSACTIONS, Duration::ZERO);
         let rows = [
-            ("who writes alone", looks(1, 1, long), 0),
-            ("the first of a crowd", looks(2, 1, long), enough as u64 - 1),
-            ("a few", looks(0, 2, long), enough as u64 - 2),
-            ("enough", looks(enough, enough, long), 0),
-            ("until the fourth second is past", looks(2, 2, 4), 6),
+            ("who writes alone", looks(1, 1, soon), 0),
+            ("the first of a crowd", looks(2, 1, soon), enough - 1),
+            ("a few", looks(0, 2, soon), enough - 2),
+            ("enough", looks(enough, enough, soon), 0),
+            ("until their time is past", looks(2, 2, GATHERING_PATIENCE / 4), 6),
         ];
         for (who, looks, expected) in rows {
             assert_eq!(looks, expected, "{who}");
@@ -157,7 +167,8 @@ mod tests {
     fn a_few_wait_only_until_the_scout_is_back() {
         for scout in [Scout::start(thread::current()).expect("a thread"), Scout::absent()] {
             let clock = Arc::new(|| Duration::ZERO);
-            let mut gathering = Gathering { waiting: Box::new(|| 2), scout, patience: Duration::MAX, clock, last: 0 };
+            let mut gathering =
+                Gathering { waiting: Box::new(|| 2), enough: Arc::default(), target: GroupTarget::default(), scout, clock, last: 0 };
             (0..3).for_each(|_| gathering.wait());
             assert!(!gathering.scout.is_away());
         }

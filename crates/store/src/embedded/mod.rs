@@ -11,6 +11,7 @@ mod database;
 mod directory_lock;
 mod gathering;
 mod group_sizes;
+mod group_target;
 mod log_room;
 mod options;
 mod outage;

@@ -13,11 +13,19 @@ pub const QUEUED_REQUESTS: usize = 4096;
 pub const GROUP_TRANSACTIONS: usize = 1024;
 /// Bytes of keys and values after which a group takes no further transaction.
 pub const GROUP_BYTES: usize = 8 << 20;
-/// Transactions that get their sync although every processor has other work: half of the API server's seats for writes, so that one half is
-/// prepared while the other is synced.
-pub const GATHERED_TRANSACTIONS: usize = 32;
+/// Transactions that get their sync although every processor has other work: less than half of the API server's seats for writes, so that
+/// some are prepared while the others are synced.
+pub const GATHERED_TRANSACTIONS: usize = 24;
 /// How long fewer wait for more, or for a processor that is idle.
 pub const GATHERING_PATIENCE: Duration = Duration::from_millis(8);
+/// The same number where so many write at once: more than those seats, so controllers and nodes are among them.
+pub const LARGE_GROUP_TRANSACTIONS: usize = 96;
+/// How long fewer wait then.
+pub const LARGE_GROUP_PATIENCE: Duration = Duration::from_millis(24);
+/// Syncs in a row that wait for a large group in vain, after one was full.
+pub const LARGE_GROUP_TRIES: usize = 8;
+/// Full small groups after which one sync waits for a large one.
+pub const SMALL_GROUPS_BETWEEN_TRIES: usize = 64;
 /// How long a relaxed write that nobody else's sync carries along may stay unsynced.
 pub const RELAXED_SYNC_DELAY: Duration = Duration::from_millis(100);
 /// Relaxed changes that may be unsynced; beyond, relaxed writes wait for the sync like all others.

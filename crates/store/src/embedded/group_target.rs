@@ -1,0 +1,65 @@
+//! How many writes the next sync waits for (ADR 0034).
+//!
+//! In: the size of each group. Out: a number and a time. Never: a long wait where few write; a clock.
+//!
+//! Writers that are answered together go on together through the same code, which is then in the processor's caches. So on a full machine
+//! large groups save more than syncs. But who waits for more writers than there are leaves the processors without work, and how many there
+//! are shows only by trying.
+
+use std::time::Duration;
+
+use super::options::{
+    GATHERED_TRANSACTIONS, GATHERING_PATIENCE, LARGE_GROUP_PATIENCE, LARGE_GROUP_TRANSACTIONS, LARGE_GROUP_TRIES,
+    SMALL_GROUPS_BETWEEN_TRIES,
+};
+
+#[derive(Debug, Default)]
+pub(super) struct GroupTarget {
+    /// Syncs that are still to wait for a large group.
+    tries: usize,
+    /// Since the last try.
+    full_small_groups: usize,
+}
+
+impl GroupTarget {
+    /// So many transactions, or fewer after so long.
+    pub(super) fn next(&self) -> (usize, Duration) {
+        if self.tries > 0 { (LARGE_GROUP_TRANSACTIONS, LARGE_GROUP_PATIENCE) } else { (GATHERED_TRANSACTIONS, GATHERING_PATIENCE) }
+    }
+
+    /// So many have come.
+    pub(super) fn observe(&mut self, transactions: usize) {
+        if transactions >= LARGE_GROUP_TRANSACTIONS {
+            self.tries = LARGE_GROUP_TRIES;
+        } else if self.tries > 0 {
+            self.tries -= 1;
+        } else if transactions >= GATHERED_TRANSACTIONS {
+            self.full_small_groups = (self.full_small_groups + 1) % SMALL_GROUPS_BETWEEN_TRIES;
+            self.tries = usize::from(self.full_small_groups == 0);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Out: how many of the syncs waited for a large group, while so many wrote again as soon as they were answered.
+    fn large_of(syncs: usize, target: &mut GroupTarget, writers: usize) -> usize {
+        let is_large = |_: &usize| {
+            let (wanted, _) = target.next();
+            target.observe(wanted.min(writers));
+            wanted == LARGE_GROUP_TRANSACTIONS
+        };
+        (0..syncs).filter(is_large).count()
+    }
+
+    #[test]
+    fn large_groups_are_waited_for_as_long_as_they_fill() {
+        let (period, target) = (SMALL_GROUPS_BETWEEN_TRIES + 1, &mut GroupTarget::default());
+        assert_eq!(large_of(10 * period, target, GATHERED_TRANSACTIONS - 1), 0, "a few writers");
+        assert_eq!(large_of(10 * period, target, LARGE_GROUP_TRANSACTIONS - 1), 10, "some: a try now and then");
+        assert_eq!(large_of(10 * period, target, LARGE_GROUP_TRANSACTIONS), 9 * period + 1, "many: all from the first try on");
+        assert_eq!(large_of(10 * period, target, 2), LARGE_GROUP_TRIES, "a few again");
+    }
+}
