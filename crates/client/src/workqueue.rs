@@ -184,6 +184,11 @@ impl<K: Ord + Clone> Workqueue<K> {
         self.state().failures.remove(key);
     }
 
+    /// How many keys are being worked on.
+    pub fn in_progress(&self) -> usize {
+        self.state().processing.len()
+    }
+
     /// The next key, which then counts as being worked on until `done`. Dropping the future loses nothing.
     pub async fn get(&self) -> K {
         loop {

@@ -10,6 +10,8 @@ pub const JOB_BACKOFF_CAP: Duration = BACKOFF_CAP.unsigned_abs();
 /// Jobs worked on at the same time by default. Upstream has 5; a sync waits for durable writes most of its time, and many Jobs should share
 /// those.
 pub const JOB_WORKERS: usize = 64;
+/// Jobs worked on at the same time from which on the first status of a new one waits for more to tell.
+pub const CROWD_OF_JOBS: usize = 8;
 /// Pods of one Job, without the successes that it has counted, from which on its syncs are paced.
 pub const PACED_PODS: usize = 1000;
 /// Time from the beginning of such a sync to that of the next, for each of these Pods: about ten times what reading one takes.

@@ -2,8 +2,8 @@
 //!
 //! In: changes of Jobs and Pods. Out: syncs: snapshot, `reconcile`, apply. Never: decides anything itself.
 //! Difference to upstream: Pod events are not held back for a second; they coalesce in the queue while a sync of the same Job runs. Only
-//! creations that a quota refused are, and for a fifth of it the counting of successes that follow each other quickly. Jobs of very many
-//! Pods rest between their syncs (`pacing`).
+//! creations that a quota refused are, and for a fifth of it the counting of successes that follow each other quickly, and a first status
+//! in a crowd. Jobs of very many Pods rest between their syncs (`pacing`).
 
 mod accounts;
 mod adoption;
@@ -144,6 +144,7 @@ impl Controller {
         let (now, began) = (self.clock.now(), Instant::now());
         let held_back = self.refused.begin(&key);
         known.no_room_until = held_back.map(|rest| now.saturating_add(rest).unwrap_or(Timestamp::MAX));
+        known.is_crowded = self.queue.in_progress() >= limits::CROWD_OF_JOBS;
         let plan = reconcile(&job, &pods, &known, now);
         let counts = observe::counts(&job, &known.settings);
         if counts && known.is_behind(&job) {

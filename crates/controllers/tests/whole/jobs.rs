@@ -5,6 +5,7 @@ use futures::TryStreamExt;
 use k8s_openapi::api::core::v1::Pod;
 use kube::api::WatchParams;
 use piecework_client::patch::{Patch, patch};
+use piecework_controllers::limits::CROWD_OF_JOBS;
 use piecework_reconcile::ownership::{TRACKING_FINALIZER, controller, has_finalizer};
 use serde_json::json;
 
@@ -32,6 +33,26 @@ async fn a_fixed_number_completes_and_nothing_is_counted_twice() {
     let done = cluster.job_when("many", finished).await;
     assert_eq!(done.status.unwrap().succeeded, Some(40));
     assert_eq!(cluster.pods_when(|_| true).await.len(), 40);
+}
+
+/// Their first status waits, and without a node nothing happens to their Pods that would end the wait.
+#[tokio::test]
+async fn jobs_that_begin_in_a_crowd_get_their_status() {
+    let mut cluster = Cluster::start().await;
+    cluster.stop_controllers();
+    let crowd = 4 * CROWD_OF_JOBS;
+    for number in 0..crowd {
+        cluster.create_job(job(&format!("job-{number}"), Some(0), json!({}))).await;
+    }
+    cluster.restart_controllers();
+    for number in 0..crowd {
+        let status = cluster
+            .job_when(&format!("job-{number}"), |job| job.status.as_ref().is_some_and(|status| status.active == Some(1)))
+            .await
+            .status;
+        assert!(status.unwrap().start_time.is_some());
+    }
+    assert_eq!(cluster.pods_when(|_| true).await.len(), crowd);
 }
 
 #[tokio::test]

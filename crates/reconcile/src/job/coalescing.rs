@@ -1,29 +1,49 @@
-//! Pods that succeed in quick succession are replaced at once and counted together (docs/compat.md).
+//! Status writes that wait for more to tell (docs/compat.md): Pods that succeed in quick succession are replaced at once and counted
+//! together, and a Job that begins in a crowd is told of when something has become of its Pods.
 //!
-//! In: what a sync of a Job that goes on has seen, and when its status was last written. Out: until when counting may wait. Never: a wait
+//! In: what a sync of a Job that goes on has seen, and when its status was last written. Out: until when the status may wait. Never: a wait
 //! for a failure, a deletion, a refusal or the first success; a wait longer than `STATUS_PERIOD`.
 //!
 //! Nothing can get lost meanwhile: a Pod keeps its finalizer until it is noted, so every sync sees its success again.
 
-use super::{Known, member::State, seen::Seen};
+use super::{
+    Known,
+    member::{Member, State},
+    seen::Seen,
+};
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::batch::v1::JobStatus;
 
-/// How far the status of a Job whose Pods only succeed may be behind them. Upstream's is a second behind.
+/// How far the status of a Job may be behind Pods that only succeed, or that begin in a crowd. Upstream's is a second behind.
 pub const STATUS_PERIOD: SignedDuration = SignedDuration::from_millis(200);
 /// Successes that are worth their status writes at once.
 pub const COALESCED_SUCCESSES: usize = 64;
 
 /// None: count now. `stored`: the Job's status.
 pub(super) fn counts_at(seen: &Seen<'_>, stored: &JobStatus, known: &Known, now: Timestamp) -> Option<Timestamp> {
-    // A write that lies ahead is of a clock that was set back.
-    let until = known.written_at.filter(|at| *at <= now)?.checked_add(STATUS_PERIOD).ok().filter(|until| *until > now)?;
+    let until = period_from(known.written_at?, now)?;
     let only_successes = stored.succeeded.is_some()
         && seen.uncounted.iter().all(|member| member.state == State::Succeeded)
         && seen.terminating.is_empty()
         && seen.backoff == known.backoff;
-    let is_refused = known.refused || known.no_room_until.is_some();
-    (only_successes && !is_refused && seen.held.is_empty() && seen.uncounted.len() < COALESCED_SUCCESSES).then_some(until)
+    (only_successes && !is_refused(known) && seen.held.is_empty() && seen.uncounted.len() < COALESCED_SUCCESSES).then_some(until)
+}
+
+/// The same for the first status of a Job that has none. That of a short one would be a third of its writes. `creates`: whether this sync
+/// makes Pods.
+pub(super) fn begins_at(mine: &[Member<'_>], creates: bool, known: &Known, now: Timestamp) -> Option<Timestamp> {
+    let since = if creates { known.is_new().then_some(now) } else { known.untold_since }?;
+    let nothing_to_tell = mine.iter().all(|member| member.state == State::Active && !member.ready);
+    period_from(since, now).filter(|_| known.is_crowded && nothing_to_tell && !is_refused(known))
+}
+
+/// None: it is over. A beginning that lies ahead is of a clock that was set back.
+fn period_from(since: Timestamp, now: Timestamp) -> Option<Timestamp> {
+    since.checked_add(STATUS_PERIOD).ok().filter(|until| (since..*until).contains(&now))
+}
+
+fn is_refused(known: &Known) -> bool {
+    known.refused || known.no_room_until.is_some()
 }
 
 #[cfg(test)]
@@ -31,6 +51,7 @@ pub(super) fn counts_at(seen: &Seen<'_>, stored: &JobStatus, known: &Known, now:
 mod tests {
     use super::super::{Stage, world::World};
     use super::*;
+    use k8s_openapi::api::batch::v1::JobSpec;
 
     /// Some of a thousand Pods run, and one has succeeded and was counted just now.
     fn under_way(mode: &str, parallelism: i32) -> World {
@@ -90,6 +111,62 @@ mod tests {
             then(&mut world);
             world.settle();
             assert_eq!(world.numbers().0, succeeded, "{what}");
+        }
+    }
+
+    /// Two Pods were made, just before a second ends, and nothing is told yet.
+    fn begun_in_a_crowd() -> World {
+        let mut world = World::job(|spec| (spec.completions, spec.parallelism) = (Some(2), Some(2)));
+        world.now += SignedDuration::from_millis(950);
+        world.known.is_crowded = true;
+        assert_eq!(world.settle(), Some(world.now + STATUS_PERIOD));
+        assert_eq!((world.created.len(), &world.job.status), (2, &None));
+        world
+    }
+
+    #[test]
+    fn a_status_that_has_waited_tells_when_the_job_began() {
+        let mut world = begun_in_a_crowd();
+        let began = world.now;
+        world.now += STATUS_PERIOD;
+        assert_eq!((world.settle(), world.numbers()), (None, (0, 0, 2, 0)));
+        assert_eq!(world.status().start_time.unwrap().0.as_second(), began.as_second());
+    }
+
+    #[test]
+    fn what_ends_the_wait_for_a_first_status() {
+        type Then = fn(&mut World);
+        let rows: [(&str, Then); 11] = [
+            ("a Pod that runs", |world| world.start(&world.active()[0])),
+            ("a success", |world| world.end(&world.active()[0], 0)),
+            ("a failure", |world| world.end(&world.active()[0], 1)),
+            ("a deletion", |world| world.delete(&world.active()[0])),
+            ("a suspension", |world| world.change_spec(|spec| spec.suspend = Some(true))),
+            ("fewer Pods", |world| world.change_spec(|spec| spec.parallelism = Some(1))),
+            ("more Pods", |world| world.change_spec(|spec| (spec.completions, spec.parallelism) = (Some(3), Some(3)))),
+            ("a refusal", |world| world.known.refused = true),
+            ("no crowd", |world| world.known.is_crowded = false),
+            ("another controller", |world| {
+                world.crash();
+                world.known.is_crowded = true;
+            }),
+            ("a clock that was set back", |world| world.advance(-3600)),
+        ];
+        for (what, then) in rows {
+            let mut world = begun_in_a_crowd();
+            then(&mut world);
+            world.settle();
+            assert!(world.job.status.is_some(), "{what}");
+            assert!(world.status().start_time.is_none_or(|began| began.0 <= world.now), "{what}");
+        }
+    }
+
+    #[test]
+    fn a_job_without_pods_is_told_of_at_once_in_a_crowd() {
+        for change in [|spec: &mut JobSpec| spec.suspend = Some(true), |spec: &mut JobSpec| spec.parallelism = Some(0)] {
+            let mut world = World::job(change);
+            world.known.is_crowded = true;
+            assert_eq!((world.settle(), world.job.status.is_some()), (None, true));
         }
     }
 

@@ -71,6 +71,10 @@ pub struct Known {
     pub written: Option<u64>,
     /// When that write succeeded.
     pub written_at: Option<Timestamp>,
+    /// When its first Pods were asked for, as long as nothing else has happened: no status was written, no Pod deleted.
+    pub untold_since: Option<Timestamp>,
+    /// Many other Jobs are being worked on just now. Kept by the shell.
+    pub is_crowded: bool,
     /// UID of the Job this controller finished, until the cache shows it.
     pub finished: Option<String>,
 }
@@ -131,6 +135,9 @@ impl Known {
     pub fn learn(&mut self, fact: Fact) {
         match fact {
             Fact::CreationsAsked { count, at } => {
+                if self.is_new() {
+                    self.untold_since = Some(at);
+                }
                 self.expect_from(at);
                 self.creations += count;
                 self.refused = false;
@@ -148,6 +155,7 @@ impl Known {
                 self.refused = true;
             }
             Fact::DeletionAsked { pod_uid, at } => {
+                self.untold_since = None;
                 self.expect_from(at);
                 self.deletions.insert(pod_uid);
             }
@@ -167,7 +175,7 @@ impl Known {
                 self.finalizers_removed.remove(&pod_uid);
             }
             Fact::StatusWritten { job_uid, resource_version, backoff, terminal, at } => {
-                self.written_at = Some(at);
+                (self.written_at, self.untold_since) = (Some(at), None);
                 self.backoff = if terminal { BackoffRecord::default() } else { backoff };
                 self.written = resource_version.parse().ok().or(self.written);
                 if terminal {
@@ -175,6 +183,11 @@ impl Known {
                 }
             }
         }
+    }
+
+    /// This controller has done nothing about the Job yet.
+    pub fn is_new(&self) -> bool {
+        self.written_at.is_none() && self.expected_since.is_none()
     }
 
     /// What was given up is forgotten, or else every later request would wait for it anew.

@@ -126,7 +126,7 @@ fn world(shape: &Shape) -> World {
             }
         }
     });
-    world.coalesces = shape.coalesces;
+    (world.coalesces, world.known.is_crowded) = (shape.coalesces, shape.coalesces);
     world
 }
 

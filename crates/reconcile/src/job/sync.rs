@@ -69,7 +69,7 @@ impl<'a> Sync<'a> {
         let stored = status::normal(job.status.clone().unwrap_or_default());
         let mut status = stored.clone();
         if status.start_time.is_none() && !suspend::suspended(spec) {
-            status.start_time = Some(Time(whole_seconds(now)));
+            status.start_time = Some(Time(whole_seconds(known.untold_since.map_or(now, |since| since.min(now)))));
         }
         let count = |state| mine.iter().filter(|member| member.state == state).count();
         Sync {
@@ -99,8 +99,7 @@ impl<'a> Sync<'a> {
             Some(outcome) => self.end(&seen, outcome),
             None => self.go_on(&seen),
         };
-        let only_creates = course.outcome.is_none() && !self.deleting && self.plan.stages.is_empty() && self.status == self.written.0;
-        if only_creates && let Some(until) = coalescing::counts_at(&seen, &self.status, self.known, self.now) {
+        if let Some(until) = self.status_waits_until(&seen, &course) {
             self.plan.requeue(until);
             self.plan.stages.extend((!course.creations.is_empty()).then_some(Stage::CreatePods(course.creations)));
             return self.plan;
@@ -108,6 +107,17 @@ impl<'a> Sync<'a> {
         let all_counted = self.count(&seen, &course);
         self.write(&seen, course, all_counted);
         self.plan
+    }
+
+    /// Only where the sync does nothing but create Pods.
+    fn status_waits_until(&self, seen: &Seen<'a>, course: &Course) -> Option<Timestamp> {
+        if course.outcome.is_some() || course.told.is_some() || self.deleting || !self.plan.stages.is_empty() {
+            None
+        } else if self.written.0 == JobStatus::default() {
+            coalescing::begins_at(self.mine, !course.creations.is_empty(), self.known, self.now)
+        } else {
+            coalescing::counts_at(seen, &self.status, self.known, self.now).filter(|_| self.status == self.written.0)
+        }
     }
 
     /// The Job's end is decided: its Pods are stopped.
