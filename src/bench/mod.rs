@@ -18,6 +18,7 @@ use anyhow::bail;
 use clap::{Args, Subcommand};
 
 use fleet::Fleet;
+use piecework_node::limits::DEFAULT_MAX_PODS;
 use report::Report;
 
 use crate::store::options::StoreOptions;
@@ -168,6 +169,7 @@ pub struct ContainersOptions {
     pub single_jobs: u32,
     /// Containers of another Job that sleep while the large one runs; the image must have `sleep`.
     #[arg(long, value_name = "CONTAINERS", default_value_t = 0)]
+    #[arg(value_parser = clap::value_parser!(u16).range(..i64::from(DEFAULT_MAX_PODS)))]
     pub beside: u16,
     /// Where images are kept, and without --work-dir where the measured server works [default: as for `server`].
     #[arg(long, value_name = "DIR")]
