@@ -9,33 +9,35 @@
 use std::time::Duration;
 
 use super::options::{
-    GATHERED_TRANSACTIONS, GATHERING_PATIENCE, LARGE_GROUP_PATIENCE, LARGE_GROUP_TRANSACTIONS, LARGE_GROUP_TRIES,
-    SMALL_GROUPS_BETWEEN_TRIES,
+    GATHERED_TRANSACTIONS, GATHERING_PATIENCE, LARGE_GROUP_PATIENCE, LARGE_GROUP_SYNCS, LARGE_GROUP_TRANSACTIONS, MANY_WRITERS,
+    SMALL_GROUPS_BETWEEN_TRIALS, TRIAL_SYNCS,
 };
 
 #[derive(Debug, Default)]
 pub(super) struct GroupTarget {
     /// Syncs that are still to wait for a large group.
-    tries: usize,
-    /// Since the last try.
+    large_syncs: usize,
+    /// Since the last trial.
     full_small_groups: usize,
 }
 
 impl GroupTarget {
     /// So many transactions, or fewer after so long.
     pub(super) fn next(&self) -> (usize, Duration) {
-        if self.tries > 0 { (LARGE_GROUP_TRANSACTIONS, LARGE_GROUP_PATIENCE) } else { (GATHERED_TRANSACTIONS, GATHERING_PATIENCE) }
+        if self.large_syncs > 0 { (LARGE_GROUP_TRANSACTIONS, LARGE_GROUP_PATIENCE) } else { (GATHERED_TRANSACTIONS, GATHERING_PATIENCE) }
     }
 
     /// So many have come.
     pub(super) fn observe(&mut self, transactions: usize) {
-        if transactions >= LARGE_GROUP_TRANSACTIONS {
-            self.tries = LARGE_GROUP_TRIES;
-        } else if self.tries > 0 {
-            self.tries -= 1;
+        if transactions >= MANY_WRITERS {
+            self.large_syncs = LARGE_GROUP_SYNCS;
+        } else if self.large_syncs > 0 {
+            self.large_syncs -= 1;
         } else if transactions >= GATHERED_TRANSACTIONS {
-            self.full_small_groups = (self.full_small_groups + 1) % SMALL_GROUPS_BETWEEN_TRIES;
-            self.tries = usize::from(self.full_small_groups == 0);
+            self.full_small_groups += 1;
+            if self.full_small_groups == SMALL_GROUPS_BETWEEN_TRIALS {
+                *self = GroupTarget { large_syncs: TRIAL_SYNCS, full_small_groups: 0 };
+            }
         }
     }
 }
@@ -55,11 +57,11 @@ mod tests {
     }
 
     #[test]
-    fn large_groups_are_waited_for_as_long_as_they_fill() {
-        let (period, target) = (SMALL_GROUPS_BETWEEN_TRIES + 1, &mut GroupTarget::default());
-        assert_eq!(large_of(10 * period, target, GATHERED_TRANSACTIONS - 1), 0, "a few writers");
-        assert_eq!(large_of(10 * period, target, LARGE_GROUP_TRANSACTIONS - 1), 10, "some: a try now and then");
-        assert_eq!(large_of(10 * period, target, LARGE_GROUP_TRANSACTIONS), 9 * period + 1, "many: all from the first try on");
-        assert_eq!(large_of(10 * period, target, 2), LARGE_GROUP_TRIES, "a few again");
+    fn large_groups_are_waited_for_as_long_as_many_write() {
+        let (syncs, target) = (10 * (SMALL_GROUPS_BETWEEN_TRIALS + TRIAL_SYNCS), &mut GroupTarget::default());
+        assert_eq!(large_of(syncs, target, GATHERED_TRANSACTIONS - 1), 0, "a few writers");
+        assert_eq!(large_of(syncs, target, MANY_WRITERS - 1), 10 * TRIAL_SYNCS, "some: a trial now and then");
+        assert_eq!(large_of(syncs, target, MANY_WRITERS), syncs - SMALL_GROUPS_BETWEEN_TRIALS, "many: all from the first trial on");
+        assert_eq!(large_of(syncs, target, 2), LARGE_GROUP_SYNCS, "a few again");
     }
 }

@@ -18,14 +18,18 @@ pub const GROUP_BYTES: usize = 8 << 20;
 pub const GATHERED_TRANSACTIONS: usize = 24;
 /// How long fewer wait for more, or for a processor that is idle.
 pub const GATHERING_PATIENCE: Duration = Duration::from_millis(8);
-/// The same number where so many write at once: more than those seats, so controllers and nodes are among them.
+/// A group of so many shows that many write: a few more than those seats, so controllers and nodes are among them.
+pub const MANY_WRITERS: usize = 68;
+/// Transactions that a sync waits for where many write.
 pub const LARGE_GROUP_TRANSACTIONS: usize = 96;
 /// How long fewer wait then.
 pub const LARGE_GROUP_PATIENCE: Duration = Duration::from_millis(24);
-/// Syncs in a row that wait for a large group in vain, after one was full.
-pub const LARGE_GROUP_TRIES: usize = 8;
-/// Full small groups after which one sync waits for a large one.
-pub const SMALL_GROUPS_BETWEEN_TRIES: usize = 64;
+/// Syncs that wait for a large group after many were seen to write.
+pub const LARGE_GROUP_SYNCS: usize = 32;
+/// Syncs in a row that wait for one to find that out.
+pub const TRIAL_SYNCS: usize = 2;
+/// Full small groups between two such trials.
+pub const SMALL_GROUPS_BETWEEN_TRIALS: usize = 128;
 /// How long a relaxed write that nobody else's sync carries along may stay unsynced.
 pub const RELAXED_SYNC_DELAY: Duration = Duration::from_millis(100);
 /// Relaxed changes that may be unsynced; beyond, relaxed writes wait for the sync like all others.
