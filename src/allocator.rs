@@ -130,9 +130,13 @@ fn keep_spare(bytes_of_a_class: usize) {
     spare_blocks::reset(bytes_of_a_class, |block| unsafe { mi_free(block.as_ptr()) });
 }
 
-/// Gives the kernel what is free of this thread's small blocks. For a thread of the runtime.
-pub fn collect() {
+/// For a thread of the runtime. It may sleep for hours, and each spare block would keep a page meanwhile.
+pub fn thread_rests() {
     keep_spare(SPARE_BYTES_OF_A_CLASS);
+}
+
+/// Gives the kernel what is free of this thread's small blocks.
+pub fn collect() {
     mi_collect(true);
 }
 
