@@ -238,7 +238,7 @@ impl Collector {
                 if waiting { OwnerState::Waiting } else { OwnerState::Solid }
             }
             _ => {
-                self.absent.add((kind, key), &owner.uid);
+                self.absent.add(&(kind, key), &owner.uid);
                 OwnerState::Absent
             }
         })
