@@ -123,7 +123,7 @@ pub async fn run(
     informer.add_handler(move |_| changed.send_replace(()));
     let network = Network::new(Arc::clone(&runtime), options.node_name.clone(), options.cluster.clone(), cache.clone(), host_ports_changed);
     let context = Arc::new(Context::new(&options, &facts, client.clone(), runtime, images.into(), clock, network));
-    let kept_files = Arc::new(tokio::sync::Semaphore::new(limits::LOG_FILES_KEPT));
+    let kept_files = Arc::new(logs::Room::new(limits::LOG_FILES_KEPT));
     let router = server::router(server::Logs { context: Arc::clone(&context), pods: cache.clone(), changes, kept_files });
 
     let (keeps_house, keeping) = (options.housekeeping.is_some(), options.housekeeping.unwrap_or_default());

@@ -192,6 +192,8 @@ pub const LOG_READ_BYTES: usize = 64 * 1024;
 pub const LOG_CHUNKS_QUEUED: usize = 16;
 /// Rotated files of 10 MiB that a node keeps open for all followers together who want a whole log and are behind.
 pub const LOG_FILES_KEPT: usize = 100;
+/// A follower that has taken nothing for so long loses such files when one that goes on finds no room.
+pub const LOG_STALL_PATIENCE: Duration = Duration::from_secs(30);
 /// Least time between two looks for such files. No shim fills all files of a log in it.
 pub const LOG_KEEP_PERIOD: Duration = Duration::from_millis(5);
 /// A rejoined log line is passed on in pieces when it gets longer than this, bytes.

@@ -13,4 +13,5 @@ pub mod tail;
 mod tests;
 pub mod which;
 
+pub use backlog::Room;
 pub use stream::last_bytes;

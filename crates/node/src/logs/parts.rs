@@ -61,19 +61,23 @@ pub async fn all(path: &Path) -> io::Result<Vec<Part>> {
 
 /// What follows the file with this inode; empty while it is the one that is being written. If it is so old that it is gone: everything.
 pub async fn after(path: &Path, inode: u64) -> io::Result<Vec<Part>> {
-    match tokio::fs::metadata(path).await {
-        Ok(found) if found.ino() == inode => return Ok(Vec::new()),
-        // The Pod's logs were removed: nothing follows.
-        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Vec::new()),
-        found => {
-            found?;
-        }
+    if is_last(path, inode).await? {
+        return Ok(Vec::new());
     }
     let mut parts = all(path).await?;
     if let Some(index) = parts.iter().position(|part| part.inode == inode) {
         parts.drain(..=index);
     }
     Ok(parts)
+}
+
+/// Whether nothing follows the file with this inode.
+pub async fn is_last(path: &Path, inode: u64) -> io::Result<bool> {
+    match tokio::fs::metadata(path).await {
+        // The Pod's logs were removed.
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(true),
+        found => Ok(found?.ino() == inode),
+    }
 }
 
 async fn rotated(path: &Path) -> io::Result<Vec<u64>> {

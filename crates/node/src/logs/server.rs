@@ -24,11 +24,12 @@ use nix::sys::socket::{setsockopt, sockopt};
 use piecework_client::informer::{Cache, object_key};
 use tokio::io;
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::{Semaphore, mpsc, watch};
+use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use tokio_rustls::TlsAcceptor;
 use tokio_stream::wrappers::ReceiverStream;
 
+use super::backlog::Room;
 use super::options::Query;
 use super::stream::send_log;
 use super::which::{self, NoLog};
@@ -45,8 +46,7 @@ pub struct Logs {
     pub pods: Cache<Pod>,
     /// Told after every change of `pods`.
     pub changes: watch::Receiver<()>,
-    /// A permit for each of `LOG_FILES_KEPT`.
-    pub kept_files: Arc<Semaphore>,
+    pub kept_files: Arc<Room>,
 }
 
 impl Logs {

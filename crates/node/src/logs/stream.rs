@@ -8,28 +8,27 @@ use std::collections::{BTreeMap, VecDeque};
 use std::future::Future;
 use std::io::SeekFrom;
 use std::path::Path;
-use std::sync::Arc;
 
 use bytes::Bytes;
 use piecework_api::pod::LOG_GAP;
 use piecework_runtime::linux::watch::DirectoryWatch;
 use tokio::io::{self, AsyncReadExt, AsyncSeekExt};
-use tokio::sync::{Semaphore, mpsc};
+use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until};
 
-use super::backlog::Backlog;
+use super::backlog::{Backlog, Room};
 use super::cri::{self, Stream};
 use super::options::LogOptions;
 use super::parts::{self, Part};
 use super::tail::tail_start;
-use crate::limits::{LOG_KEEP_PERIOD, LOG_LINE_BYTES, LOG_PERIOD, LOG_READ_BYTES};
+use crate::limits::{LOG_KEEP_PERIOD, LOG_LINE_BYTES, LOG_PERIOD, LOG_READ_BYTES, LOG_STALL_PATIENCE};
 
 /// Sends the log until its end, or, following, until `ended` has resolved and everything was read. Also ends when the reader goes away.
-/// `room`: a permit for each file that is kept for a reader of the whole log.
+/// `room`: for the files that are kept for a reader of the whole log.
 pub async fn send_log(
     path: &Path,
     options: &LogOptions,
-    room: &Arc<Semaphore>,
+    room: &Room,
     ended: impl Future<Output = ()> + Send,
     output: &mpsc::Sender<io::Result<Bytes>>,
 ) -> io::Result<()> {
@@ -53,7 +52,7 @@ pub(super) fn if_any_left<T>(made: io::Result<T>) -> io::Result<Option<T>> {
 pub(super) async fn send_watched(
     path: &Path,
     options: &LogOptions,
-    room: &Arc<Semaphore>,
+    room: &Room,
     watch: Option<DirectoryWatch>,
     ended: impl Future<Output = ()> + Send,
     output: &mpsc::Sender<io::Result<Bytes>>,
@@ -110,7 +109,7 @@ struct Reader<'a> {
     output: &'a mpsc::Sender<io::Result<Bytes>>,
     backlog: Backlog<'a>,
     /// None: nothing is kept for it.
-    room: Option<&'a Arc<Semaphore>>,
+    room: Option<&'a Room>,
     watch: Option<&'a DirectoryWatch>,
     next_look: Instant,
 }
@@ -123,19 +122,29 @@ impl Reader<'_> {
         }
         let mut sending = std::pin::pin!(self.output.send(Ok(chunk)));
         let Some(room) = self.room else { return Ok(sending.await.is_ok()) };
+        let stalled = Instant::now() + LOG_STALL_PATIENCE;
         loop {
+            let in_the_way = async {
+                sleep_until(stalled).await;
+                room.wanted.notified().await;
+            };
             let changed = async {
                 sleep_until(self.next_look).await;
                 change(self.watch).await
             };
             tokio::select! {
                 biased;
+                () = in_the_way => break,
                 result = changed => result?,
                 sent = &mut sending => return Ok(sent.is_ok()),
             }
-            self.backlog.keep(room).await;
+            if !self.backlog.keep(room).await && Instant::now() < stalled {
+                room.wanted.notify_waiters();
+            }
             self.next_look = Instant::now() + LOG_KEEP_PERIOD;
         }
+        self.backlog.give_up();
+        Ok(sending.await.is_ok())
     }
 }
 

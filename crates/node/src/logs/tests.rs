@@ -8,15 +8,16 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use piecework_api::pod::LOG_GAP;
-use tokio::sync::{Semaphore, mpsc, oneshot};
+use tokio::sync::{mpsc, oneshot};
 
-use super::backlog::Backlog;
+use super::backlog::{Backlog, Room};
 use super::cri::Stream;
 use super::last_bytes;
 use super::options::LogOptions;
 use super::parts;
 use super::stream::{if_any_left, send_log, send_watched};
 use super::tail::tail_start;
+use crate::limits::{LOG_PERIOD, LOG_STALL_PATIENCE};
 
 const LOG: &str = "2024-01-01T00:00:01Z stdout F one\n\
     2024-01-01T00:00:02Z stderr F two\n\
@@ -29,16 +30,12 @@ fn write(path: &Path, text: &str) {
     OpenOptions::new().create(true).append(true).open(path).unwrap().write_all(text.as_bytes()).unwrap();
 }
 
-fn room(files: usize) -> Arc<Semaphore> {
-    Arc::new(Semaphore::new(files))
-}
-
 async fn read(path: &Path, options: &LogOptions) -> String {
     let (sender, mut receiver) = mpsc::channel(16);
     let (result, text) = tokio::join!(
         async move {
             let sender = sender;
-            send_log(path, options, &room(0), std::future::pending(), &sender).await
+            send_log(path, options, &Room::new(0), std::future::pending(), &sender).await
         },
         async move {
             let mut text = Vec::new();
@@ -156,7 +153,7 @@ async fn following_needs_no_watch() {
     let followed = path.clone();
     let reader = tokio::spawn(async move {
         let options = LogOptions { follow: true, ..LogOptions::default() };
-        send_watched(&followed, &options, &room(0), None, std::future::pending(), &sender).await
+        send_watched(&followed, &options, &Room::new(0), None, std::future::pending(), &sender).await
     });
     assert_eq!(next(&mut receiver).await.unwrap(), "one\n");
     write(&path, "2024-01-01T00:00:02Z stdout F two\n");
@@ -176,7 +173,7 @@ async fn following_goes_on_in_the_next_file() {
     let reader = tokio::spawn(async move {
         let options = LogOptions { follow: true, ..LogOptions::default() };
         let ended = async move { ended.await.unwrap() };
-        send_log(&followed, &options, &room(0), ended, &sender).await
+        send_log(&followed, &options, &Room::new(0), ended, &sender).await
     });
     assert_eq!(next(&mut receiver).await.unwrap(), "0\n");
     // While nobody takes what was read: several rotations at once, each after a last line.
@@ -222,7 +219,7 @@ async fn following_waits_for_the_file_and_ends_with_the_container() {
     let reader = tokio::spawn(async move {
         let options = LogOptions { follow: true, tail_lines: Some(1), ..LogOptions::default() };
         let ended = async move { ended.await.unwrap() };
-        send_log(&followed, &options, &room(0), ended, &sender).await
+        send_log(&followed, &options, &Room::new(0), ended, &sender).await
     });
     assert_eq!(next(&mut receiver).await.unwrap(), "four\n");
     write(&path, "2024-01-01T00:00:05Z stdout F five\n");
@@ -248,7 +245,7 @@ async fn following_ends_when_the_reader_goes_away() {
     let (sender, mut receiver) = mpsc::channel(1);
     let reader = tokio::spawn(async move {
         let options = LogOptions { follow: true, ..LogOptions::default() };
-        send_log(&path, &options, &room(0), std::future::pending(), &sender).await
+        send_log(&path, &options, &Room::new(0), std::future::pending(), &sender).await
     });
     assert!(next(&mut receiver).await.is_some());
     drop(receiver);
@@ -281,7 +278,7 @@ async fn what_is_gone_is_told_to_who_wants_the_whole() {
 async fn removed_files_are_kept_while_there_is_room() {
     for (files, wanted) in [(9, vec![2, 3, 4, 5, 6]), (2, vec![2, 3, 5, 6]), (0, vec![5, 6])] {
         let directory = tempfile::tempdir().unwrap();
-        let (path, room) = (directory.path().join("0.log"), room(files));
+        let (path, room) = (directory.path().join("0.log"), Room::new(files));
         write(&path, LOG);
         let mut read = parts::all(&path).await.unwrap();
         let mut backlog = Backlog::new(&path, &read[0], [].into());
@@ -294,7 +291,40 @@ async fn removed_files_are_kept_while_there_is_room() {
         while backlog.refill().await.unwrap() {
             read.extend(backlog.next());
         }
-        assert_eq!((read[1..].iter().map(|part| part.number).collect(), room.available_permits()), (wanted, files));
+        assert_eq!((read[1..].iter().map(|part| part.number).collect(), room.free()), (wanted, files));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn who_has_stopped_reading_leaves_the_room_to_who_goes_on() {
+    // (how long the first has read nothing when the second needs the room, who of them misses a file)
+    for (pause, wanted) in [(LOG_PERIOD, [false, true]), (LOG_STALL_PATIENCE, [true, false])] {
+        let (room, mut followers) = (Arc::new(Room::new(1)), Vec::new());
+        for pause in [pause, LOG_PERIOD] {
+            let directory = tempfile::tempdir().unwrap();
+            let path = directory.path().join("0.log");
+            write(&path, LOG);
+            let (sender, receiver) = mpsc::channel(1);
+            sender.try_send(Ok(Bytes::new())).unwrap();
+            let (followed, room) = (path.clone(), Arc::clone(&room));
+            let options = LogOptions { follow: true, whole: true, ..LogOptions::default() };
+            tokio::spawn(async move { send_watched(&followed, &options, &room, None, async {}, &sender).await });
+            for number in [1, 2] {
+                tokio::time::sleep(LOG_PERIOD * 4).await;
+                rotate(&path, number);
+                write(&path, LOG);
+            }
+            std::fs::remove_file(directory.path().join("0.log.2")).unwrap();
+            tokio::time::sleep(pause).await;
+            followers.push((directory, receiver));
+        }
+        for ((_directory, mut receiver), misses) in followers.into_iter().zip(wanted) {
+            let mut text = String::new();
+            while let Some(chunk) = next(&mut receiver).await {
+                text += &chunk;
+            }
+            assert_eq!((text.contains(LOG_GAP), text.matches("four").count()), (misses, if misses { 2 } else { 3 }), "{pause:?}");
+        }
     }
 }
 
