@@ -96,6 +96,6 @@ fn job(name: &str, image: &str, command: &[&str], mut spec: serde_json::Value) -
 async fn seconds_to_complete(jobs: &Api<Job>, job: &Job) -> anyhow::Result<f64> {
     let begun = Instant::now();
     let created = jobs.create(&PostParams::default(), job).await?;
-    wait_complete(jobs, created.metadata.resource_version.unwrap_or_default(), 1).await?;
+    wait_complete(jobs, created).await?;
     Ok(begun.elapsed().as_secs_f64())
 }

@@ -27,6 +27,9 @@ use super::{
 };
 use crate::idle_memory::processor_time;
 
+/// What the names of the many Jobs begin with.
+const ONE_OF_MANY: &str = "many-";
+
 pub fn job(name: &str, completions: i32, parallelism: i32, mode: &str) -> anyhow::Result<Job> {
     Ok(serde_json::from_value(json!({
         "apiVersion": "batch/v1", "kind": "Job", "metadata": {"name": name},
@@ -45,24 +48,27 @@ fn is_complete(job: &Job) -> anyhow::Result<bool> {
     Ok(holds("Complete"))
 }
 
-/// Follows the Jobs of the namespace from a version on until `wanted` of them are complete.
-pub async fn wait_complete(jobs: &Api<Job>, version: String, wanted: usize) -> anyhow::Result<()> {
-    follow(jobs, version, wanted, &mut is_complete).await
+/// Follows a Job that has just been created until it is complete.
+pub async fn wait_complete(jobs: &Api<Job>, created: Job) -> anyhow::Result<()> {
+    follow_one(jobs, created, &mut is_complete).await
 }
 
 /// Creates a Job, and returns when so many of its Pods are ready.
 pub async fn wait_ready(jobs: &Api<Job>, job: &Job, pods: i32) -> anyhow::Result<()> {
-    let version = jobs.create(&PostParams::default(), job).await?.metadata.resource_version.unwrap_or_default();
-    follow(jobs, version, 1, &mut |job| Ok(is_complete(job)? || job.status.as_ref().and_then(|status| status.ready) == Some(pods))).await
+    let created = jobs.create(&PostParams::default(), job).await?;
+    follow_one(jobs, created, &mut |job| Ok(is_complete(job)? || job.status.as_ref().and_then(|status| status.ready) == Some(pods))).await
+}
+
+type IsDone<'a> = &'a mut (dyn FnMut(&Job) -> anyhow::Result<bool> + Send);
+
+/// Somebody else's Job in the namespace neither ends the measurement nor fails it.
+async fn follow_one(jobs: &Api<Job>, created: Job, is_done: IsDone<'_>) -> anyhow::Result<()> {
+    let (uid, version) = (created.metadata.uid, created.metadata.resource_version.unwrap_or_default());
+    follow(jobs, version, 1, &mut |job| Ok(job.metadata.uid == uid && is_done(job)?)).await
 }
 
 /// Until `wanted` Jobs were done. `is_done` sees every version of them.
-async fn follow(
-    jobs: &Api<Job>,
-    mut version: String,
-    wanted: usize,
-    is_done: &mut (dyn FnMut(&Job) -> anyhow::Result<bool> + Send),
-) -> anyhow::Result<()> {
+async fn follow(jobs: &Api<Job>, mut version: String, wanted: usize, is_done: IsDone<'_>) -> anyhow::Result<()> {
     let mut complete: BTreeMap<String, ()> = BTreeMap::new();
     loop {
         let mut events = jobs.watch(&WatchParams::default(), &version).await?.boxed();
@@ -129,7 +135,7 @@ pub async fn one(fleet: &Fleet, options: &JobOptions) -> anyhow::Result<Vec<Figu
     };
     let (begun, used_before) = (Instant::now(), processor_time().unwrap_or_default());
     let created = jobs.create(&PostParams::default(), &job).await?;
-    follow(&jobs, created.metadata.resource_version.unwrap_or_default(), 1, &mut look).await?;
+    follow_one(&jobs, created, &mut look).await?;
     let (time, used) = (begun.elapsed(), processor_time().unwrap_or_default().saturating_sub(used_before));
     let status = jobs.get_status("one").await?.status.unwrap_or_default();
     if status.succeeded != Some(options.completions) {
@@ -158,14 +164,15 @@ pub async fn many(fleet: &Fleet, options: &JobsOptions) -> anyhow::Result<Vec<Fi
     let version = watching.list(&Default::default()).await?.metadata.resource_version.unwrap_or_default();
     let wanted = usize::try_from(options.jobs).context("too many Jobs")?;
     let begun = Instant::now();
-    let done = tokio::spawn(async move { wait_complete(&watching, version, wanted).await });
+    let mut is_done = |job: &Job| Ok(job.metadata.name.as_ref().is_some_and(|name| name.starts_with(ONE_OF_MANY)) && is_complete(job)?);
+    let done = tokio::spawn(async move { follow(&watching, version, wanted, &mut is_done).await });
     let mut clients = JoinSet::new();
     for client in 0..options.clients {
         let jobs: Api<Job> = Api::default_namespaced(fleet.client().await?);
         let (total, step) = (options.jobs, usize::try_from(options.clients.max(1)).context("too many clients")?);
         clients.spawn(async move {
             for number in (client..total).step_by(step) {
-                jobs.create(&PostParams::default(), &job(&format!("many-{number}"), 1, 1, "NonIndexed")?).await?;
+                jobs.create(&PostParams::default(), &job(&format!("{ONE_OF_MANY}{number}"), 1, 1, "NonIndexed")?).await?;
             }
             anyhow::Ok(())
         });

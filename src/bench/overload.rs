@@ -290,7 +290,7 @@ async fn work(jobs: Api<Job>, end: Instant) -> anyhow::Result<Vec<f64>> {
             Err(kube::Error::Api(status)) if status.code == 429 && status.message.ends_with("-limit") => break,
             created => created?,
         };
-        wait_complete(&jobs, created.metadata.resource_version.unwrap_or_default(), 1).await?;
+        wait_complete(&jobs, created).await?;
         times.push(begun.elapsed().as_secs_f64() * 1000.0);
     }
     Ok(times)
