@@ -81,3 +81,52 @@ impl<'a> Backlog<'a> {
         self.parts.push_back((part, permit));
     }
 }
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use bytes::Bytes;
+    use piecework_api::pod::LOG_GAP;
+    use tokio::sync::mpsc;
+
+    use super::super::options::LogOptions;
+    use super::super::stream::send_watched;
+    use super::super::tests::{LOG, next, rotate, write};
+    use super::*;
+    use crate::limits::{LOG_PERIOD, LOG_STALL_PATIENCE};
+
+    #[tokio::test(start_paused = true)]
+    async fn who_has_stopped_reading_leaves_the_room_to_who_goes_on() {
+        // (how long the first has read nothing when the second needs the room, who of them misses a file)
+        for (pause, wanted) in [(LOG_PERIOD, [false, true]), (LOG_STALL_PATIENCE, [true, false])] {
+            let (room, mut followers) = (Arc::new(Room::new(1)), Vec::new());
+            for pause in [pause, LOG_PERIOD] {
+                let directory = tempfile::tempdir().unwrap();
+                let path = directory.path().join("0.log");
+                write(&path, LOG);
+                let (sender, receiver) = mpsc::channel(1);
+                sender.try_send(Ok(Bytes::new())).unwrap();
+                let (followed, room) = (path.clone(), Arc::clone(&room));
+                let options = LogOptions { follow: true, whole: true, ..LogOptions::default() };
+                tokio::spawn(async move { send_watched(&followed, &options, &room, None, async {}, &sender).await });
+                for number in [1, 2, 3] {
+                    tokio::time::sleep(LOG_PERIOD * 4).await;
+                    rotate(&path, number);
+                    write(&path, LOG);
+                }
+                for name in ["0.log.1", "0.log.2"] {
+                    std::fs::remove_file(directory.path().join(name)).unwrap();
+                }
+                tokio::time::sleep(pause).await;
+                followers.push((directory, receiver));
+            }
+            for ((_directory, mut receiver), misses) in followers.into_iter().zip(wanted) {
+                let mut text = String::new();
+                while let Some(chunk) = next(&mut receiver).await {
+                    text += &chunk;
+                }
+                assert_eq!((text.contains(LOG_GAP), text.matches("four").count()), (misses, if misses { 3 } else { 4 }), "{pause:?}");
+            }
+        }
+    }
+}

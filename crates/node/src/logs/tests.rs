@@ -4,7 +4,6 @@
 use std::fs::OpenOptions;
 use std::io::Write;
 use std::path::Path;
-use std::sync::Arc;
 
 use bytes::Bytes;
 use piecework_api::pod::LOG_GAP;
@@ -17,16 +16,15 @@ use super::options::LogOptions;
 use super::parts;
 use super::stream::{if_any_left, send_log, send_watched};
 use super::tail::tail_start;
-use crate::limits::{LOG_PERIOD, LOG_STALL_PATIENCE};
 
-const LOG: &str = "2024-01-01T00:00:01Z stdout F one\n\
+pub(super) const LOG: &str = "2024-01-01T00:00:01Z stdout F one\n\
     2024-01-01T00:00:02Z stderr F two\n\
     2024-01-01T00:00:03Z stdout P thr\n\
     2024-01-01T00:00:03Z stdout P e\n\
     2024-01-01T00:00:03Z stdout F e\n\
     2024-01-01T00:00:04Z stdout F four\n";
 
-fn write(path: &Path, text: &str) {
+pub(super) fn write(path: &Path, text: &str) {
     OpenOptions::new().create(true).append(true).open(path).unwrap().write_all(text.as_bytes()).unwrap();
 }
 
@@ -106,7 +104,7 @@ async fn the_tail_of_a_long_file_is_found_across_buffers() {
 }
 
 /// As the shim does it: the full file gets a number, then another one takes its place at once.
-fn rotate(path: &Path, number: u64) {
+pub(super) fn rotate(path: &Path, number: u64) {
     std::fs::hard_link(path, format!("{}.{number}", path.display())).unwrap();
     std::fs::write(path.with_extension("new"), "").unwrap();
     std::fs::rename(path.with_extension("new"), path).unwrap();
@@ -204,7 +202,7 @@ async fn the_termination_message_is_the_end_of_the_log() {
     assert_eq!(last_bytes(&path, 80, 2).await.unwrap(), "\n", "never half a character");
 }
 
-async fn next(receiver: &mut mpsc::Receiver<std::io::Result<Bytes>>) -> Option<String> {
+pub(super) async fn next(receiver: &mut mpsc::Receiver<std::io::Result<Bytes>>) -> Option<String> {
     receiver.recv().await.map(|chunk| String::from_utf8(chunk.unwrap().to_vec()).unwrap())
 }
 
@@ -292,39 +290,6 @@ async fn removed_files_are_kept_while_there_is_room() {
             read.extend(backlog.next());
         }
         assert_eq!((read[1..].iter().map(|part| part.number).collect(), room.free()), (wanted, files));
-    }
-}
-
-#[tokio::test(start_paused = true)]
-async fn who_has_stopped_reading_leaves_the_room_to_who_goes_on() {
-    // (how long the first has read nothing when the second needs the room, who of them misses a file)
-    for (pause, wanted) in [(LOG_PERIOD, [false, true]), (LOG_STALL_PATIENCE, [true, false])] {
-        let (room, mut followers) = (Arc::new(Room::new(1)), Vec::new());
-        for pause in [pause, LOG_PERIOD] {
-            let directory = tempfile::tempdir().unwrap();
-            let path = directory.path().join("0.log");
-            write(&path, LOG);
-            let (sender, receiver) = mpsc::channel(1);
-            sender.try_send(Ok(Bytes::new())).unwrap();
-            let (followed, room) = (path.clone(), Arc::clone(&room));
-            let options = LogOptions { follow: true, whole: true, ..LogOptions::default() };
-            tokio::spawn(async move { send_watched(&followed, &options, &room, None, async {}, &sender).await });
-            for number in [1, 2] {
-                tokio::time::sleep(LOG_PERIOD * 4).await;
-                rotate(&path, number);
-                write(&path, LOG);
-            }
-            std::fs::remove_file(directory.path().join("0.log.2")).unwrap();
-            tokio::time::sleep(pause).await;
-            followers.push((directory, receiver));
-        }
-        for ((_directory, mut receiver), misses) in followers.into_iter().zip(wanted) {
-            let mut text = String::new();
-            while let Some(chunk) = next(&mut receiver).await {
-                text += &chunk;
-            }
-            assert_eq!((text.contains(LOG_GAP), text.matches("four").count()), (misses, if misses { 2 } else { 3 }), "{pause:?}");
-        }
     }
 }
 
