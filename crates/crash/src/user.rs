@@ -128,16 +128,21 @@ impl User {
         let there: BTreeSet<String> = list.items.iter().filter_map(|job| job.metadata.name.clone()).collect();
         // In this process a deletion whose answer was seen is the last thing that is known of a Job.
         self.ledger.jobs.retain(|name, entry| entry.deletion != Deletion::Acknowledged || there.contains(name));
+        let runs_for_ever = |job: &Job| {
+            let entry = job.metadata.name.as_ref().and_then(|name| self.ledger.jobs.get(name));
+            entry.is_some_and(|entry| entry.shape == Shape::Endless) && runs(job)
+        };
+        // No news would come if these were left to chance.
+        let all_go = last || list.items.iter().all(runs_for_ever);
         let mut busy = false;
         for job in list.items.iter().filter(|job| job.metadata.deletion_timestamp.is_none()) {
             let name = job.metadata.name.clone().unwrap_or_default();
             let Some(entry) = self.ledger.jobs.get(&name).cloned() else { bail!("nobody created Job {name}") };
-            let runs = job.status.as_ref().and_then(|status| status.ready).unwrap_or(0) > 0;
             if audit::has_ended(job) {
                 self.audit(client, job, entry.shape)
                     .await
                     .with_context(|| format!("{:?} Job {name}: {}", entry.shape, json!(job.status)))?;
-            } else if entry.shape != Shape::Endless || !(last || runs && self.random.random_bool(0.5)) {
+            } else if entry.shape != Shape::Endless || !(all_go || runs(job) && self.random.random_bool(0.5)) {
                 continue;
             }
             self.delete(&api, &name).await?;
@@ -197,6 +202,10 @@ impl User {
         }
         Ok(())
     }
+}
+
+fn runs(job: &Job) -> bool {
+    job.status.as_ref().and_then(|status| status.ready).unwrap_or(0) > 0
 }
 
 /// Deletes everything and waits until it is gone.
