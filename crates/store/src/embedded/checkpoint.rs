@@ -4,7 +4,6 @@
 //! room behind the log's end.
 //! Never: blocks a commit; the passive checkpoint takes no lock that writers need.
 
-use std::fs::File;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -42,8 +41,6 @@ pub(super) fn start(file: &Path, synced: bool, room: Option<LogRoom>) -> Result<
 /// The thread's end.
 struct Copier {
     connection: Connection,
-    /// Where it is synced. Closed after the connections that write: the process loses its locks on a file with any descriptor of it.
-    database: Option<File>,
     page_bytes: u64,
     room: Option<LogRoom>,
 }
@@ -51,11 +48,9 @@ struct Copier {
 impl Copier {
     fn open(file: &Path, synced: bool, room: Option<LogRoom>) -> Result<Self, Error> {
         let connection = connect(file, synced)?;
-        let database =
-            synced.then(|| File::open(file)).transpose().map_err(|cause| Error::backend("open the database to sync it", cause))?;
         // A file that an older version made keeps its own.
         let page_bytes = connection.pragma_query_value(None, "page_size", |row| row.get(0)).map_or(PAGE_BYTES as u64, i64::cast_unsigned);
-        Ok(Copier { connection, database, page_bytes, room })
+        Ok(Copier { connection, page_bytes, room })
     }
 
     fn run(self, inbox: &Receiver<()>, log_too_long: &AtomicBool) {
@@ -68,7 +63,7 @@ impl Copier {
         }
     }
 
-    /// Out: the bytes of the log.
+    /// What is copied is synced too (`vfs`). Out: the bytes of the log.
     fn copy(&self) -> Result<u64, Error> {
         let frames = self.connection.query_row("PRAGMA wal_checkpoint(PASSIVE)", [], |row| row.get::<_, i64>(1));
         // Negative: the committer is restarting it.
@@ -77,8 +72,6 @@ impl Copier {
         if let Some(room) = &self.room {
             room.follow(log_bytes);
         }
-        // SQLite syncs only after a checkpoint that no commit has overtaken. In a busy time that is the restart, which all writes wait for.
-        self.database.iter().try_for_each(File::sync_data).map_err(|cause| Error::backend("sync the database", cause))?;
         Ok(log_bytes)
     }
 }

@@ -381,6 +381,8 @@ impl Committer {
         // Only this makes the file shorter, and step after step would fill the log, on a disk that may be full.
         if self.may_vacuum {
             self.restart_log();
+        } else {
+            self.database.forget_pages();
         }
     }
 

@@ -11,10 +11,11 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use rusqlite::{Connection, OptionalExtension, Row, params};
+use rusqlite::{Connection, OpenFlags, OptionalExtension, Row, params};
 
 use super::options::{UNUSED_BYTES, VACUUM_BYTES, WAL_LIMIT_BYTES};
 use super::replay::{self, Replayed};
+use super::vfs;
 use crate::error::Error;
 use crate::memory::Memory;
 use crate::model::Revision;
@@ -92,7 +93,8 @@ pub(super) struct Database {
 /// A connection with the settings that durability rests on. `synced`: see `EmbeddedOptions`.
 pub(super) fn connect(file: &Path, synced: bool) -> Result<Connection, Error> {
     let settings = || -> rusqlite::Result<Connection> {
-        let connection = Connection::open(file)?;
+        let connection =
+            if synced { Connection::open_with_flags_and_vfs(file, OpenFlags::default(), vfs::name())? } else { Connection::open(file)? };
         connection.busy_timeout(BUSY_TIMEOUT)?;
         if number(&connection, "page_count")? == 0 {
             connection.pragma_update(None, "page_size", PAGE_BYTES as i64)?;
@@ -241,6 +243,12 @@ impl Database {
             Ok(number("page_count")? < pages)
         };
         vacuum().map_err(|cause| Error::backend("vacuum", cause))
+    }
+
+    /// Empties SQLite's cache. After deletions it is full of pages that nobody will read again, strewn over the heap of a busy time.
+    pub(super) fn forget_pages(&self) {
+        // It cannot fail on an open connection, and if it did they would stay.
+        let _ = self.connection.release_memory();
     }
 
     /// Copies the whole write-ahead log and lets the next write start it over. Commits wait meanwhile; reads do not come here.

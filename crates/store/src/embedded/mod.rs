@@ -18,6 +18,7 @@ mod outage;
 mod past;
 mod replay;
 mod staging;
+mod vfs;
 
 #[cfg(test)]
 mod tests;
