@@ -56,7 +56,8 @@ impl Copier {
     fn run(self, inbox: &Receiver<()>, log_too_long: &AtomicBool) {
         // After a fault the log only grows; the next nudge tries again.
         let copy = || self.copy().inspect_err(|error| tracing::warn!(%error, "checkpoint failed"));
-        while inbox.recv().is_ok() {
+        // The restart copies all, and would fail if it met a checkpoint.
+        for () in inbox.iter().filter(|()| !log_too_long.load(Ordering::Acquire)) {
             if (0..CHECKPOINTS_IN_A_ROW).all(|_| copy().is_ok_and(|log_bytes| log_bytes > WAL_RESTART_BYTES)) {
                 log_too_long.store(true, Ordering::Release);
             }
@@ -85,9 +86,13 @@ impl Checkpoints {
         }
     }
 
-    /// Whether the log has outgrown its limit; asking clears the answer.
-    pub(super) fn take_log_too_long(&self) -> bool {
-        self.log_too_long.swap(false, Ordering::AcqRel)
+    /// Whether the log has outgrown its limit. Then no checkpoint begins before `go_on`.
+    pub(super) fn is_log_too_long(&self) -> bool {
+        self.log_too_long.load(Ordering::Acquire)
+    }
+
+    pub(super) fn go_on(&self) {
+        self.log_too_long.store(false, Ordering::Release);
     }
 }
 
@@ -109,16 +114,19 @@ mod tests {
 
     #[test]
     fn any_log_is_copied_and_only_a_long_one_is_to_be_restarted() {
-        for (bytes, too_long) in [(WAL_RESTART_BYTES / 2, false), (WAL_RESTART_BYTES, true)] {
+        // (bytes in the log, whether a restart is awaited before; whether they are copied, and whether one is awaited then)
+        let (short, long) = (WAL_RESTART_BYTES / 2, WAL_RESTART_BYTES);
+        for (bytes, awaited, expected) in [(short, false, (true, false)), (long, false, (true, true)), (long, true, (false, true))] {
             let directory = tempfile::tempdir().unwrap();
             let file = directory.path().join("store.db");
             let writer = connect(&file, false).unwrap();
             writer.execute_batch(&format!("CREATE TABLE filling (bytes BLOB); INSERT INTO filling VALUES (zeroblob({bytes}))")).unwrap();
             let mut checkpoints = start(&file, true, None).unwrap();
+            checkpoints.log_too_long.store(awaited, Ordering::Release);
             checkpoints.nudge();
             checkpoints.nudges = None;
             checkpoints.thread.take().unwrap().join().unwrap();
-            assert_eq!((file.metadata().unwrap().len() > bytes, checkpoints.take_log_too_long()), (true, too_long), "{bytes}");
+            assert_eq!((file.metadata().unwrap().len() > bytes, checkpoints.is_log_too_long()), expected, "{bytes}");
         }
     }
 }

@@ -28,6 +28,8 @@ use crate::recorded::Recorded;
 const NEEDLESS_ROWS: usize = 512;
 /// Growth of the log per group beside the values: the pages a transaction touches at least.
 const GROUP_OVERHEAD_BYTES: usize = 16 << 10;
+/// Growth of the log for each row that is deleted: its page is written, and has two or three of them.
+const DELETED_ROW_BYTES: usize = 4 << 10;
 /// Pause before the log is restarted again when a reader was in the way: each try holds up all writes for a moment.
 const LOG_RESTART_PAUSE: Duration = Duration::from_secs(5);
 /// Time without a write before each step that deletes old history or makes the file shorter: who writes one thing after the other does not
@@ -324,9 +326,13 @@ impl Committer {
         if group.is_empty() {
             return Ok(());
         }
-        let bytes: usize = all().map(recorded_bytes).sum();
+        let bytes = all().map(recorded_bytes).sum::<usize>() + group.needless_rows.len() * DELETED_ROW_BYTES;
         let written = self.database.write(&group);
         self.outage.tell(&written);
+        // On a full disk the log may be what has no more room, while the database has.
+        if written.is_err() && self.now() >= self.log_restart_at && !self.database.restart_log().unwrap_or(false) {
+            self.log_restart_at = self.now() + LOG_RESTART_PAUSE;
+        }
         written?;
         self.log_growth += bytes + GROUP_OVERHEAD_BYTES;
         self.unsynced.clear();
@@ -391,8 +397,11 @@ impl Committer {
             self.log_growth = 0;
             self.checkpoints.nudge();
         }
-        if self.now() >= self.log_restart_at && self.checkpoints.take_log_too_long() {
-            self.restart_log();
+        if self.checkpoints.is_log_too_long() {
+            if self.now() >= self.log_restart_at {
+                self.restart_log();
+            }
+            self.checkpoints.go_on();
         }
     }
 

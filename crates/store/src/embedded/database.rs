@@ -7,7 +7,7 @@
 //! A row stays as long as it is a key's present value or history needs it as a change or as a state before one.
 
 use std::collections::BTreeMap;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -114,9 +114,15 @@ pub(super) fn connect(file: &Path, synced: bool) -> Result<Connection, Error> {
 impl Database {
     /// `first`: revision of a new store, at least `FIRST_REVISION`. `now`: from when on the past grows old.
     pub(super) fn open(file: &Path, first: Revision, now: Duration, synced: bool) -> Result<(Self, Loaded), Error> {
+        let has_crashed = synced && log_of(file).exists();
         let connection = connect(file, synced)?;
         let mut database = Database { connection };
         database.prepare_schema(file, first.max(FIRST_REVISION))?;
+        // The end of the log may never have reached the disk, and with a gap in it all that is added later would be lost. A store on a full
+        // disk has to open all the same.
+        if has_crashed && let Err(error) = database.restart_log() {
+            tracing::warn!(%error, "the write-ahead log of the last process goes on");
+        }
         let doing = || format!("read {}", file.display());
         let mut loaded = database.load(now).map_err(|cause| Error::backend(&doing(), cause))?;
         database.resume(&mut loaded).map_err(|cause| Error::backend(&doing(), cause))?;
@@ -262,6 +268,13 @@ impl Database {
         };
         restart().map_err(|cause| Error::backend("restart the write-ahead log", cause))
     }
+}
+
+/// The write-ahead log of a database. There is none after it was closed in good order.
+pub(super) fn log_of(file: &Path) -> PathBuf {
+    let mut name = file.as_os_str().to_owned();
+    name.push("-wal");
+    name.into()
 }
 
 /// What a pragma says.

@@ -12,6 +12,7 @@ use std::path::Path;
 
 use rustix::fs::{FallocateFlags, fallocate, fstatvfs};
 
+use super::database::log_of;
 use super::options::WAL_ROOM_BYTES;
 
 /// Bytes of the disk that must be free for the write-ahead log to take its room. The last ones are for everybody: a start needs some too.
@@ -24,9 +25,7 @@ pub(super) struct LogRoom(File);
 impl LogRoom {
     /// For a store that is being opened: nobody may write to the log yet.
     pub(super) fn take(database: &Path) -> Option<Self> {
-        let mut name = database.as_os_str().to_owned();
-        name.push("-wal");
-        let log = OpenOptions::new().write(true).open(name).ok()?;
+        let log = OpenOptions::new().write(true).open(log_of(database)).ok()?;
         let length = log.metadata().ok()?.len();
         let room = LogRoom(log);
         if room.take_behind(length).is_err() {

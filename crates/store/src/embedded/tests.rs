@@ -366,6 +366,31 @@ async fn a_torn_last_write_is_none() {
     }
 }
 
+/// The keys that the database has without its log.
+async fn checkpointed(directory: &Path) -> Vec<String> {
+    let alone = in_memory();
+    std::fs::copy(directory.join(DATABASE_FILE), alone.path().join(DATABASE_FILE)).unwrap();
+    keys(&open(alone.path()), "", None).await.unwrap()
+}
+
+#[tokio::test]
+async fn the_log_starts_over_after_a_crash_and_after_a_refused_write() {
+    let (directory, crashed) = (in_memory(), in_memory());
+    let store = open(directory.path());
+    set(&store, "a", "1").await;
+    let other = rusqlite::Connection::open(directory.path().join(DATABASE_FILE)).unwrap();
+    for name in [DATABASE_FILE.to_owned(), format!("{DATABASE_FILE}-wal")] {
+        std::fs::copy(directory.path().join(&name), crashed.path().join(&name)).unwrap();
+    }
+    let _reopened = open(crashed.path());
+    assert_eq!(checkpointed(crashed.path()).await, ["a"]);
+
+    other.execute_batch("CREATE TRIGGER full BEFORE INSERT ON changes BEGIN SELECT raise(ABORT, 'full'); END").unwrap();
+    assert!(checkpointed(directory.path()).await.is_empty());
+    store.commit(write(vec![put("b", Expect::Absent, "1")])).await.unwrap_err();
+    assert_eq!(checkpointed(directory.path()).await, ["a"]);
+}
+
 /// Under the paused clock a timer must not fire while a commit is under way, however long its sync takes.
 #[tokio::test(start_paused = true)]
 async fn commits_in_the_caller_leave_a_paused_clock_alone() {

@@ -1,6 +1,7 @@
 //! Frames that follow each other in the write-ahead log go to the kernel together. SQLite itself makes two writes for each page.
 //!
-//! In: SQLite's calls about the log. Out: fewer writes. Never: a byte held back beyond a sync or a read; a commit after a write has failed.
+//! In: SQLite's calls about the log. Out: fewer writes. Never: a byte held back beyond a sync or a read; a commit after a write has
+//! failed; frames left whole after their sync has, if the disk still takes a write.
 
 use std::ffi::{c_int, c_void};
 
@@ -10,12 +11,16 @@ use super::of;
 
 /// Most bytes of the write-ahead log that are written at a time. SQLite's own layer takes less than 128 KiB.
 pub const COALESCED_BYTES: usize = 120 << 10;
+/// In place of the head of a frame, or of the log: recovery ends there.
+const NO_HEAD: [u8; 24] = [0; _];
 
 /// What is still to be written.
 #[derive(Default)]
 pub(super) struct Pending {
     bytes: Vec<u8>,
     offset: i64,
+    /// Where the first write of this transaction went that is not synced: its first frame.
+    first: Option<i64>,
     /// SQLite's code for why earlier bytes of this transaction were not written. It may have been told so by a read, and go on.
     failure: Option<c_int>,
 }
@@ -24,7 +29,7 @@ impl Pending {
     /// For the end of a transaction. What is left was rolled back; written later, it might lie over the frames of another connection.
     pub(super) fn give_up(&mut self) {
         self.bytes.clear();
-        self.failure = None;
+        (self.first, self.failure) = (None, None);
     }
 
     fn has_room(&self, length: usize, at: i64) -> bool {
@@ -32,6 +37,7 @@ impl Pending {
     }
 
     fn add(&mut self, bytes: &[u8], at: i64) {
+        self.first.get_or_insert(at);
         self.offset = at - self.bytes.len() as i64;
         self.bytes.extend_from_slice(bytes);
     }
@@ -66,7 +72,18 @@ unsafe extern "C" fn write(log: *mut sqlite3_file, bytes: *const c_void, length:
 }
 
 unsafe extern "C" fn sync(log: *mut sqlite3_file, flags: c_int) -> c_int {
-    unsafe { flushed(log, || unix!(xSync(log, flags))) }
+    unsafe {
+        flushed(log, || {
+            let code = unix!(xSync(log, flags));
+            // The commit has failed, but it is all there: after a crash it would come back, under a revision that another may have by then.
+            if let Some(first) = (*of(log)).pending.first.take().filter(|_| code != SQLITE_OK) {
+                // Nothing more can be done if these fail too.
+                let _ = unix!(xWrite(log, NO_HEAD.as_ptr().cast(), NO_HEAD.len() as c_int, first));
+                let _ = unix!(xSync(log, flags));
+            }
+            code
+        })
+    }
 }
 
 unsafe extern "C" fn read(log: *mut sqlite3_file, bytes: *mut c_void, length: c_int, at: i64) -> c_int {

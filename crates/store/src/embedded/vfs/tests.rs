@@ -93,6 +93,19 @@ fn nothing_is_committed_of_which_a_part_was_not_written() {
 }
 
 #[test]
+fn a_commit_whose_sync_has_failed_does_not_come_back() {
+    let [directory, crashed] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+    let [own, _] = pair(&directory);
+    own.execute_batch("INSERT INTO rows VALUES (1, x'01')").unwrap();
+    let refused = || assert!(own.execute_batch("INSERT INTO rows VALUES (2, x'02')").is_err());
+    on_bad_disk(&own, ffi::SQLITE_FCNTL_JOURNAL_POINTER, |disk| disk.xSync = Some(unsynced), refused);
+    for name in ["store.db", "store.db-wal"] {
+        std::fs::copy(directory.path().join(name), crashed.path().join(name)).unwrap();
+    }
+    assert_eq!(rows(&Connection::open(crashed.path().join("store.db")).unwrap()), BTreeMap::from([(1, vec![1])]));
+}
+
+#[test]
 fn pages_that_the_disk_has_lost_are_copied_again() {
     let directory = tempfile::tempdir().unwrap();
     let [own, reader] = pair(&directory);
