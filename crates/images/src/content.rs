@@ -10,7 +10,7 @@ use crate::{
     document::{Configuration, Document, Manifest, parse_configuration, parse_document},
     limits::{self, UnpackLimits},
     reference::Reference,
-    unpack::{Purpose, sync_filesystem, unpack},
+    unpack::{Purpose, unpack},
 };
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
@@ -68,7 +68,7 @@ pub struct Alone {
 /// While it lives no garbage is collected, so blobs without a reference stay.
 #[derive(Debug)]
 pub struct Adding {
-    _lock: File,
+    lock: File,
 }
 
 /// A directory for what has no name yet. It goes at the end of this value, unless it has got one.
@@ -101,6 +101,11 @@ fn hex_of(digest: &str) -> Result<&str, Error> {
     crate::reference::checked_digest(digest)
         .and_then(|_| digest.strip_prefix("sha256:"))
         .ok_or_else(|| Error::Invalid(format!("{digest:?} is not a sha256 digest")))
+}
+
+/// Makes the names in it durable.
+fn sync_directory(path: &Path) -> Result<(), Error> {
+    File::open(path).and_then(|directory| directory.sync_all()).map_err(|e| Error::io(format!("flush {}", path.display()), e))
 }
 
 impl Content {
@@ -151,7 +156,7 @@ impl Content {
         Self::make_directories(&self.root)?;
         let lock = self.lock_file("content.lock")?;
         lock.lock_shared().map_err(|e| Error::io("lock the image store", e))?;
-        Ok(Adding { _lock: lock })
+        Ok(Adding { lock })
     }
 
     pub fn blob_path(&self, digest: &str) -> Result<PathBuf, Error> {
@@ -209,8 +214,9 @@ impl Content {
         Ok((actual, total))
     }
 
-    /// Gives a verified temporary file its name.
+    /// Gives a verified temporary file its name, once it is on the disk: whoever finds a blob of the right size does not fetch it again.
     pub fn keep_blob(&self, file: tempfile::NamedTempFile, digest: &str) -> Result<(), Error> {
+        file.as_file().sync_data().map_err(|e| Error::io("write a blob", e))?;
         file.persist(self.blob_path(digest)?).map(drop).map_err(|e| Error::io("store a blob", e.error))
     }
 
@@ -258,7 +264,7 @@ impl Content {
     /// Unpacks the layers that are missing, then names the image. All blobs are there already.
     pub fn complete(
         &self,
-        _adding: &Adding,
+        adding: &Adding,
         manifest_digest: &str,
         digest: &str,
         references: &[String],
@@ -286,8 +292,8 @@ impl Content {
             };
             lower.push(files);
         }
-        // Durable before visible: one flush for all blobs and layers.
-        sync_filesystem(&self.root)?;
+        // Durable before visible: one flush for all layers. Only a file that was open before they were written is told of every fault.
+        rustix::fs::syncfs(&adding.lock).map_err(|e| Error::io(format!("flush {}", self.root.display()), e.into()))?;
         for (directory, target) in staged {
             match fs::rename(directory.path(), &target) {
                 Ok(()) => directory.moved(),
@@ -296,6 +302,7 @@ impl Content {
                 Err(e) => return Err(Error::io(format!("store the layer {}", target.display()), e)),
             }
         }
+        sync_directory(&self.root.join("layers"))?;
         self.change_references(|index| {
             for reference in references {
                 index
@@ -359,8 +366,7 @@ impl Content {
         serde_json::to_writer_pretty(&mut file, &index).map_err(|e| Error::io("write the image index", e.into()))?;
         file.as_file().sync_all().map_err(|e| Error::io("write the image index", e))?;
         file.persist(self.root.join(REFERENCES)).map_err(|e| Error::io("write the image index", e.error))?;
-        let directory = File::open(&self.root).map_err(|e| Error::io("open the image store", e))?;
-        directory.sync_all().map_err(|e| Error::io("flush the image store", e))
+        sync_directory(&self.root)
     }
 
     /// The image behind a manifest digest.
@@ -448,6 +454,9 @@ impl Content {
                 let condemned = self.temporary_directory()?;
                 let grave = condemned.path().join("x");
                 fs::rename(entry.path(), &grave).map_err(|e| Error::io(format!("remove {}", entry.path().display()), e))?;
+                if layer.is_some() {
+                    sync_directory(&directory)?;
+                }
                 piecework_removal::remove_tree(condemned.path()).map_err(|e| Error::io("remove unreferenced content", e))?;
                 removed += 1;
             }

@@ -18,10 +18,7 @@ use futures::{StreamExt, TryStreamExt, stream};
 use piecework_causes::with_causes;
 use reqwest::StatusCode;
 use sha2::{Digest, Sha256};
-use std::{
-    collections::BTreeMap,
-    io::{Cursor, Write},
-};
+use std::{collections::BTreeMap, io::Cursor};
 use tokio::io::{AsyncSeekExt, AsyncWriteExt};
 
 /// Hosts that are asked first, by registry.
@@ -250,7 +247,7 @@ impl Registry<'_> {
         if actual != descriptor.digest || total != descriptor.size {
             return Err(self.mismatch(&descriptor.digest, &actual));
         }
-        file.as_file().flush().map_err(|e| Error::io("write a blob", e))?;
-        content.keep_blob(file, &descriptor.digest)
+        let (content, digest) = (content.clone(), descriptor.digest.clone());
+        blocking(move || content.keep_blob(file, &digest)).await
     }
 }

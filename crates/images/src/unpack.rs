@@ -15,7 +15,7 @@ use crate::{
 };
 use rustix::{
     fd::{AsFd, OwnedFd},
-    fs::{self, AtFlags, CWD, FileType, Gid, Mode, OFlags, Timespec, Timestamps, Uid, XattrFlags},
+    fs::{self, AtFlags, FileType, Gid, Mode, OFlags, Timespec, Timestamps, Uid, XattrFlags},
     io::Errno,
 };
 use std::{
@@ -449,11 +449,4 @@ pub fn fine_without_owner(changed: Result<(), Errno>) -> Result<(), Errno> {
 /// Whether a file is what overlayfs takes for "deleted": a character device 0:0.
 pub fn is_whiteout(stat: &fs::Stat) -> bool {
     FileType::from_raw_mode(stat.st_mode).is_char_device() && stat.st_rdev == 0
-}
-
-/// Flushes everything written to the file system of `path`: a layer may be named only after its content is durable.
-pub fn sync_filesystem(path: &Path) -> Result<(), Error> {
-    let doing = || format!("flush {}", path.display());
-    let fd = fs::openat(CWD, path, OFlags::RDONLY | OFlags::CLOEXEC, Mode::empty()).map_err(|e| Error::io(doing(), e.into()))?;
-    fs::syncfs(&fd).map_err(|e| Error::io(doing(), e.into()))
 }
