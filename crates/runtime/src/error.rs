@@ -22,9 +22,10 @@ pub enum Error {
 }
 
 impl Error {
-    /// Whether descriptors or room on a disk have run out.
-    pub(crate) fn is_shortage(&self) -> bool {
-        matches!(self, Error::Io { source, .. } if matches!(source.raw_os_error(), Some(libc::EMFILE | libc::ENFILE | libc::ENOSPC | libc::EDQUOT)))
+    /// Whether descriptors or room on a disk have run out, or the disk fails.
+    pub(crate) fn may_pass(&self) -> bool {
+        use libc::{EDQUOT, EIO, EMFILE, ENFILE, ENOSPC, EROFS};
+        matches!(self, Error::Io { source, .. } if matches!(source.raw_os_error(), Some(EMFILE | ENFILE | ENOSPC | EDQUOT | EIO | EROFS)))
     }
 }
 

@@ -456,15 +456,17 @@ async fn the_file_of_an_intent_is_blank_until_it_serves_again() {
 }
 
 #[tokio::test]
-async fn a_full_disk_fails_no_container_that_has_not_run() {
+async fn a_full_or_read_only_disk_fails_no_container_that_has_not_run() {
     needs_root!();
     let node = Node::new("full");
     node.sandbox("p", true).await;
     let (intents, spec) = (node.root.join("runtime/intents"), node.container("p", "c", &["true"]));
-    mount(Some("tmpfs"), &intents, Some("tmpfs"), MsFlags::empty(), Some("nr_inodes=1")).unwrap();
-    let refused = node.runtime.start_container(&spec).await;
-    umount(&intents).unwrap();
-    assert!(matches!(refused, Err(Error::Io { .. })), "{refused:?}");
+    for flags in [MsFlags::empty(), MsFlags::MS_RDONLY] {
+        mount(Some("tmpfs"), &intents, Some("tmpfs"), flags, Some("nr_inodes=1")).unwrap();
+        let refused = node.runtime.start_container(&spec).await;
+        umount(&intents).unwrap();
+        assert!(matches!(refused, Err(Error::Io { .. })), "{flags:?}: {refused:?}");
+    }
     assert_eq!(node.run(&spec).await.0.exit_code, 0);
     node.finish(&["p"]).await;
 }

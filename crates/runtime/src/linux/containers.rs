@@ -81,7 +81,7 @@ impl Shared {
             if state.is_none() {
                 // Not the container's fault, and nothing of it has run: the next try finds the intent as after a crash.
                 let refused = match refused {
-                    Err(error) if error.is_shortage() => return Err(error),
+                    Err(error) if error.may_pass() => return Err(error),
                     other => other,
                 };
                 place.refuse(refused.err().map_or_else(|| SHIM_VANISHED.to_owned(), |error| error.to_string()))?;
@@ -420,11 +420,12 @@ fn status_of(place: &Place, state: ContainerState) -> ContainerStatus {
 
 /// Names of the directories in a directory, sorted; none if it does not exist.
 pub(super) fn names(directory: &Path) -> Result<Vec<String>, Error> {
-    let entries = match fs::read_dir(directory) {
+    // All or an error: a container whose intent is overlooked would run again.
+    let entries = match fs::read_dir(directory).and_then(Iterator::collect::<std::io::Result<Vec<_>>>) {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(Vec::new()),
         result => result.context(|| format!("list {}", directory.display()))?,
     };
-    let mut names: Vec<String> = entries.flatten().filter_map(|entry| entry.file_name().into_string().ok()).collect();
+    let mut names: Vec<String> = entries.iter().filter_map(|entry| entry.file_name().into_string().ok()).collect();
     names.sort();
     Ok(names)
 }
