@@ -69,8 +69,8 @@ fn check_writable(path: &Path) -> std::io::Result<()> {
 /// Who uses this directory, in all its lives: no other directory has the same text.
 pub fn identity(state: &Path) -> anyhow::Result<String> {
     let path = state.join("instance");
-    match fs::read_to_string(&path) {
-        Ok(known) if !known.is_empty() => Ok(known),
+    match piecework_private_file::read(&path).with_context(|| format!("read {}", path.display()))? {
+        Some(known) if !known.is_empty() => Ok(known),
         _ => {
             let new = crate::house::process_identity();
             piecework_private_file::write(&path, &new).with_context(|| format!("write {}", path.display()))?;
