@@ -61,6 +61,7 @@ pub(crate) async fn all(place: &impl Place) {
     a_check_is_a_condition_only(place).await;
     pages_at_one_revision(place).await;
     a_watch_replays_then_follows(place).await;
+    a_large_past_comes_in_portions(&*place.elsewhere().open().await).await;
     compaction_forgets_what_is_before(place).await;
     opening_again_goes_on_where_it_stopped(place).await;
     many_writers_lose_nothing(place).await;
@@ -213,6 +214,20 @@ async fn a_watch_replays_then_follows(place: &impl Place) {
     assert_eq!(batch[1].previous, None);
     drop(store);
     assert!(watch.recv().await.is_none());
+}
+
+pub(crate) async fn a_large_past_comes_in_portions(store: &dyn Store) {
+    let (begin, large) = (store.revision().await.unwrap(), "x".repeat(crate::watch::BYTES_PER_READ));
+    for name in ["a", "b", "c"] {
+        let ops = (0..2).map(|half| put(&format!("{name}{half}"), Expect::Absent, &large)).collect();
+        store.commit(write(ops)).await.unwrap();
+    }
+    // In etcd what was written is the past only once it was read.
+    store.revision().await.unwrap();
+    let mut watch = store.watch("", begin).await.unwrap();
+    for (name, revision) in ["a", "b", "c"].into_iter().zip(begin + 1..) {
+        assert_eq!(next(&mut watch).await, [0, 1].map(|half| (format!("{name}{half}"), revision, true)));
+    }
 }
 
 async fn compaction_forgets_what_is_before(place: &impl Place) {

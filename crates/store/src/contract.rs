@@ -21,7 +21,7 @@ pub trait Store: Send + Sync + 'static {
     /// Entries whose key begins with `prefix`, in key order, from `start` (inclusive) on, at most `limit` (0: all), as of `at` (None: now).
     /// `Compacted` when `at` is not in history (too old, lost in a crash, or never given out).
     async fn list(&self, prefix: &str, start: Option<&str>, limit: usize, at: Option<Revision>) -> Result<Page, Error>;
-    /// Applies the transaction. Dropping the future after its first poll does not undo the write, but one that failed is not tried again.
+    /// Applies the transaction. After its future is dropped it may still happen, but it is not begun or tried again.
     async fn commit(&self, transaction: Transaction) -> Result<Committed, Error>;
     /// Whether transactions that are under way together are as a rule applied in the order of their first polls. Then it pays to send one
     /// that builds on another (`Expect::Value`) without waiting for that. Nothing but speed may depend on it.

@@ -44,6 +44,10 @@ impl Remembered {
         change_bytes(change.key.len(), change.entry.as_ref().map_or(0, |entry| entry.value.len()))
     }
 
+    fn held_bytes(&self) -> usize {
+        held_bytes(&self.recorded.change)
+    }
+
     fn revision(&self) -> Revision {
         self.recorded.change.revision
     }
@@ -54,6 +58,11 @@ pub(super) fn change_bytes(key: usize, value: usize) -> usize {
     CHANGE_OVERHEAD_BYTES + key + value
 }
 
+/// What a change keeps in memory. As a rule the state before it is kept by a change of its own, but not one that it deletes or empties.
+pub(super) fn held_bytes(change: &Change) -> usize {
+    change_bytes(change.key.len(), change.entry.iter().chain(&change.previous).map(|entry| entry.value.len()).max().unwrap_or(0))
+}
+
 #[derive(Debug, Default)]
 pub(super) struct History {
     /// Older than everything in `resident`.
@@ -61,6 +70,7 @@ pub(super) struct History {
     resident: VecDeque<Remembered>,
     /// Of both.
     bytes: usize,
+    /// By `held_bytes`.
     resident_bytes: usize,
 }
 
@@ -68,7 +78,7 @@ impl History {
     pub(super) fn push(&mut self, recorded: Recorded, at: Duration) {
         let remembered = Remembered { recorded, at };
         self.bytes += remembered.bytes();
-        self.resident_bytes += remembered.bytes();
+        self.resident_bytes += remembered.held_bytes();
         self.resident.push_back(remembered);
     }
 
@@ -97,7 +107,7 @@ impl History {
             }
             let revision = oldest.revision();
             while let Some(remembered) = pop_if(&mut self.resident, |next| next.revision() == revision) {
-                self.resident_bytes -= remembered.bytes();
+                self.resident_bytes -= remembered.held_bytes();
                 self.spilled.push_back(Place::of(&remembered.recorded, remembered.bytes(), remembered.at));
             }
         }
@@ -107,7 +117,8 @@ impl History {
     pub(super) fn surplus(&self, limits: &HistoryLimits, now: Duration) -> Option<Revision> {
         let oldest = self.spilled.front().map(|place| (place.revision, place.at()));
         let (revision, at) = oldest.or_else(|| self.resident.front().map(|oldest| (oldest.revision(), oldest.at)))?;
-        let too_much = self.spilled.len() + self.resident.len() > limits.changes || self.bytes > limits.bytes;
+        let bytes = if limits.resident.is_some() { self.bytes } else { self.resident_bytes };
+        let too_much = self.spilled.len() + self.resident.len() > limits.changes || bytes > limits.bytes;
         (too_much || now.saturating_sub(at) > limits.age).then_some(revision)
     }
 
@@ -119,7 +130,7 @@ impl History {
         }
         while let Some(remembered) = pop_if(&mut self.resident, |oldest| oldest.revision() <= revision) {
             self.bytes -= remembered.bytes();
-            self.resident_bytes -= remembered.bytes();
+            self.resident_bytes -= remembered.held_bytes();
             rows.extend(Place::of(&remembered.recorded, 0, Duration::ZERO).needless_rows());
         }
     }

@@ -16,7 +16,7 @@ use crate::history::{History, HistoryLimits};
 use crate::model::{Change, Entry, Held, Page, Revision};
 use crate::recorded::{Gap, Place, Recorded, Stored};
 use crate::sizes::Sizes;
-use crate::watch::Watch;
+use crate::watch::{Portion, Watch};
 use crate::watchers::Watchers;
 
 /// Changes that were made since the objects in memory last moved together, from which on they do so again.
@@ -237,17 +237,17 @@ impl Memory {
         count: usize,
     ) -> Result<(Vec<Change>, Revision), Error> {
         self.check_known(after)?;
-        let (mut changes, mut last) = (Vec::new(), after);
+        let (mut portion, mut last) = (Portion::default(), after);
         for (number, change) in self.history.changes_after(after).take_while(|change| change.revision <= through).enumerate() {
-            if number >= count && change.revision != last {
-                return Ok((changes, last));
+            if change.revision != last && (number >= count || portion.is_full_before(change.revision)) {
+                return Ok((portion.changes, last));
             }
             last = change.revision;
             if change.key.starts_with(prefix) {
-                changes.push(change.clone());
+                portion.push(change.clone());
             }
         }
-        Ok((changes, through))
+        Ok((portion.changes, through))
     }
 
     /// `past`: what keys were before changes that are not in memory any more; of all such changes after `at`.
@@ -277,7 +277,7 @@ impl Memory {
         Ok(page(entries, limit, revision))
     }
 
-    /// Registers a watcher whose first batch is all of history after `after` that is in memory; nothing can come between the two.
+    /// Registers a watcher whose first batches are all of history after `after` that is in memory; nothing can come between the two.
     pub(super) fn watch(&mut self, prefix: &str, after: Revision) -> Result<Watch, Error> {
         self.check_known(after)?;
         let replay: Vec<Change> = self.history.changes_after(after).filter(|change| change.key.starts_with(prefix)).cloned().collect();

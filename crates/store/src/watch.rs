@@ -10,10 +10,34 @@ use tokio::sync::mpsc::{self, error::TryRecvError};
 
 use crate::contract::Batch;
 use crate::error::Error;
+use crate::history::held_bytes;
 use crate::model::{Change, Revision};
 
 /// Changes read at a time, and the rest of the last one's transaction.
 pub(crate) const CHANGES_PER_READ: usize = 128;
+
+/// Bytes of the past that a watcher gets at a time, and the rest of the last transaction. Its server encodes them for it alone, and keeps
+/// that until the client reads.
+pub(crate) const BYTES_PER_READ: usize = 256 << 10;
+
+/// Changes of the past that go to a watcher together.
+#[derive(Default)]
+pub(crate) struct Portion {
+    pub(crate) changes: Vec<Change>,
+    bytes: usize,
+}
+
+impl Portion {
+    /// Whether a change of this revision belongs to the next one.
+    pub(crate) fn is_full_before(&self, revision: Revision) -> bool {
+        self.bytes >= BYTES_PER_READ && self.changes.last().is_some_and(|last| last.revision != revision)
+    }
+
+    pub(crate) fn push(&mut self, change: Change) {
+        self.bytes += held_bytes(&change);
+        self.changes.push(change);
+    }
+}
 
 /// Reads what was before a watch's live part.
 pub(crate) trait Earlier: std::fmt::Debug + Send {
@@ -34,13 +58,14 @@ pub struct Watch {
 pub(crate) struct Backlog(Weak<Mutex<mpsc::Receiver<Batch>>>);
 
 impl Backlog {
-    /// Throws it away. Out: the revision before its first change, if it had any.
-    pub(crate) fn discard(&self) -> Option<Revision> {
-        let live = self.0.upgrade()?;
+    /// Throws it away. `last_word` gets the revision before its first change, if it had any. Until that has returned the receiver finds
+    /// nothing out: it would take the silence for being up to date.
+    pub(crate) fn discard(&self, last_word: impl FnOnce(Option<Revision>)) {
+        let Some(live) = self.0.upgrade() else { return };
         let mut live = lock(&live);
-        let first = live.try_recv().ok()?;
+        let before = live.try_recv().ok().and_then(|first| Some(first.ok()?.first()?.revision - 1));
         while live.try_recv().is_ok() {}
-        Some(first.ok()?.first()?.revision - 1)
+        last_word(before);
     }
 }
 

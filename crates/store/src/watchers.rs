@@ -13,10 +13,10 @@ use tokio::sync::mpsc;
 use crate::contract::Batch;
 use crate::embedded::{WATCH_BUFFER_BATCHES, WATCH_BUFFER_BYTES};
 use crate::error::Error;
-use crate::history::change_bytes;
+use crate::history::held_bytes;
 use crate::model::{Change, Revision};
 use crate::recorded::Recorded;
-use crate::watch::{Backlog, Watch};
+use crate::watch::{Backlog, Portion, Watch};
 
 /// Changes below one prefix that became visible together, for all its watchers.
 struct SharedBatch {
@@ -34,10 +34,16 @@ impl SharedBatch {
     }
 }
 
-/// What a change that waits for its receiver keeps in memory. The state before it waits as a change of its own, unless this one deletes.
-fn held_bytes(change: &Change) -> usize {
-    let state = change.entry.as_ref().or(change.previous.as_ref());
-    change_bytes(change.key.len(), state.map_or(0, |entry| entry.value.len()))
+fn portions(changes: Vec<Change>) -> Vec<SharedBatch> {
+    let (mut all, mut portion) = (Vec::new(), Portion::default());
+    for change in changes {
+        if portion.is_full_before(change.revision) {
+            all.extend(SharedBatch::new(std::mem::take(&mut portion).changes));
+        }
+        portion.push(change);
+    }
+    all.extend(SharedBatch::new(portion.changes));
+    all
 }
 
 #[derive(Debug)]
@@ -65,8 +71,9 @@ impl Watcher {
             return Some(self);
         }
         tracing::debug!(newest, bytes = self.waiting_bytes, "a watcher is too slow and is dropped");
-        let requested = self.backlog.discard().unwrap_or(batch.before);
-        self.last_word.send(Err(Error::Compacted { requested, oldest: newest }));
+        self.backlog.discard(|before| {
+            self.last_word.send(Err(Error::Compacted { requested: before.unwrap_or(batch.before), oldest: newest }));
+        });
         None
     }
 
@@ -97,14 +104,15 @@ impl Watchers {
     }
 
     pub(super) fn register(&mut self, prefix: &str, replay: Vec<Change>) -> Watch {
+        let replay = portions(replay);
         // The replay and the last word have places of their own.
-        let (sender, receiver) = mpsc::channel(self.most_batches + 2);
+        let (sender, receiver) = mpsc::channel(self.most_batches + replay.len().max(1) + 1);
         let last_word = sender.clone().try_reserve_owned().expect("a new channel has room");
         let watch = Watch::from(receiver);
         let mut watcher = Watcher { sender, last_word, backlog: watch.backlog(), waiting: VecDeque::new(), waiting_bytes: 0 };
-        if let Some(replay) = SharedBatch::new(replay) {
+        for replay in replay {
             watcher.waiting.push_back(replay.bytes);
-            watcher.waiting_bytes = replay.bytes;
+            watcher.waiting_bytes += replay.bytes;
             watcher.sender.try_send(Ok(replay.changes)).expect("a new channel has room for the replay");
         }
         self.by_prefix.entry(prefix.to_owned()).or_default().push(watcher);

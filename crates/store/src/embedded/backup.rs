@@ -17,6 +17,8 @@ use crate::model::Revision;
 
 /// Revisions that a server may have given out after a backup was made; a restored store goes on above them.
 pub const RESTORED_ABOVE: u64 = 100_000_000;
+/// What a store is called until its restoration is complete.
+const PARTIAL: &str = "restore.partial";
 
 /// A text that travels with a backup: (name, content).
 pub type Attachment = (String, String);
@@ -31,7 +33,7 @@ pub fn backup(directory: &Path, to: &Path, attachments: &[Attachment]) -> Result
     if !source.exists() {
         return Err(Error::Backend(format!("{} is no store", directory.display())));
     }
-    if to.exists() {
+    if to.try_exists().map_err(cannot)? {
         return Err(Error::Backend(format!("{} exists", to.display())));
     }
     let mut name = to.file_name().unwrap_or_default().to_owned();
@@ -81,20 +83,20 @@ pub fn restore(
     take: impl FnOnce(&[Attachment]) -> Result<(), Error>,
 ) -> Result<Revision, Error> {
     let failed = |cause: rusqlite::Error| Error::backend(&format!("restore {}", from.display()), cause);
-    directory_lock::create_private(directory)?;
+    directory_lock::create_private(directory, true)?;
     let _lock = DirectoryLock::acquire(directory)?;
     let target = directory.join(DATABASE_FILE);
     // SQLite would apply the log of the store that was there to the new one.
-    if target.exists() || directory.join(format!("{DATABASE_FILE}-wal")).exists() {
+    if has(directory, DATABASE_FILE)? || has(directory, &format!("{DATABASE_FILE}-wal"))? {
         return Err(Error::Backend(format!("{} holds a store already: move the whole directory away first", directory.display())));
     }
     let clear = || {
-        for leftover in ["restore.partial", "restore.partial-wal", "restore.partial-shm", "restore.partial-journal"] {
-            let _ = std::fs::remove_file(directory.join(leftover));
+        for ending in ["", "-wal", "-shm", "-journal"] {
+            let _ = std::fs::remove_file(directory.join(format!("{PARTIAL}{ending}")));
         }
     };
     clear();
-    let partial = directory.join("restore.partial");
+    let partial = directory.join(PARTIAL);
     let cannot = |cause: std::io::Error| Error::backend(&format!("copy {} to {}", from.display(), directory.display()), cause);
     std::fs::copy(from, &partial).map_err(cannot)?;
     std::fs::set_permissions(&partial, std::fs::Permissions::from_mode(0o600)).map_err(cannot)?;
@@ -103,6 +105,20 @@ pub fn restore(
     std::fs::File::open(&partial).and_then(|file| file.sync_all()).map_err(cannot)?;
     rename_durably(&partial, &target).map_err(cannot)?;
     Ok(revision)
+}
+
+/// An empty store would be made there, under the restored authority: agents would trust it, and end all their Pods.
+pub(super) fn refuse_half_restored(directory: &Path) -> Result<(), Error> {
+    if has(directory, PARTIAL)? && !has(directory, DATABASE_FILE)? {
+        let partial = directory.join(PARTIAL);
+        return Err(Error::Backend(format!("a restoration was cut off: restore again, or remove {} to begin empty", partial.display())));
+    }
+    Ok(())
+}
+
+/// What cannot be looked at is not taken for absent.
+fn has(directory: &Path, name: &str) -> Result<bool, Error> {
+    directory.join(name).try_exists().map_err(|cause| Error::backend(&format!("look into {}", directory.display()), cause))
 }
 
 /// Checks the file, takes the attachments out, and moves the revisions on.
@@ -159,6 +175,8 @@ mod tests {
         assert!(backup(&place, &file, &[]).unwrap_err().to_string().contains("exists"));
 
         assert!(matches!(restore(&file, &other, 0, |_| Err(Error::Closed)), Err(Error::Closed)));
+        std::fs::write(other.join(PARTIAL), "as a kill leaves it").unwrap();
+        assert!(EmbeddedStore::open(&other, EmbeddedOptions::default()).is_err_and(|error| error.to_string().contains("restore again")));
         let take = |back: &[Attachment]| {
             assert_eq!(back, attachments);
             Ok(())

@@ -8,9 +8,9 @@ use std::thread::JoinHandle;
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 
-use super::committer::{Committer, Reply, Request};
+use super::committer::{Committer, Reply, Request, transaction_bytes};
 use super::gathering::{Enough, Gathering};
-use super::options::{CommitMode, QUEUED_REQUESTS};
+use super::options::{CommitMode, QUEUED_REQUESTS, SLOT_BYTES};
 use crate::error::Error;
 use crate::model::{Committed, Revision, Transaction};
 
@@ -41,8 +41,9 @@ impl CommitterThread {
         Ok(CommitterThread { requests, slots, enough, thread: Some(thread) })
     }
 
-    async fn submit<T>(&self, request: impl FnOnce(Reply<T>, OwnedSemaphorePermit) -> Request) -> Result<T, Error> {
-        let slot = Arc::clone(&self.slots).acquire_owned().await.map_err(|_| Error::Closed)?;
+    async fn submit<T>(&self, bytes: usize, request: impl FnOnce(Reply<T>, OwnedSemaphorePermit) -> Request) -> Result<T, Error> {
+        let slots = (1 + bytes / SLOT_BYTES).min(QUEUED_REQUESTS) as u32;
+        let slot = Arc::clone(&self.slots).acquire_many_owned(slots).await.map_err(|_| Error::Closed)?;
         let (reply, answer) = oneshot::channel();
         self.requests.send(request(reply, slot)).map_err(|_| Error::Closed)?;
         if let Some(committer) = self.thread.as_ref().filter(|_| self.enough.are(waiting(&self.slots))) {
@@ -92,14 +93,16 @@ impl CommitPath {
 
     pub(super) async fn commit(&self, transaction: Transaction) -> Result<Committed, Error> {
         match self {
-            CommitPath::Thread(thread) => thread.submit(|reply, slot| Request::Commit { transaction, reply, _slot: slot }).await,
+            CommitPath::Thread(thread) => {
+                thread.submit(transaction_bytes(&transaction), |reply, slot| Request::Commit { transaction, reply, _slot: slot }).await
+            }
             CommitPath::Caller(committer) => lock(committer).as_mut().ok_or(Error::Closed)?.commit_now(transaction),
         }
     }
 
     pub(super) async fn compact(&self, revision: Revision) -> Result<(), Error> {
         match self {
-            CommitPath::Thread(thread) => thread.submit(|reply, slot| Request::Compact { revision, reply, _slot: slot }).await,
+            CommitPath::Thread(thread) => thread.submit(0, |reply, slot| Request::Compact { revision, reply, _slot: slot }).await,
             CommitPath::Caller(committer) => lock(committer).as_mut().ok_or(Error::Closed)?.compact(revision),
         }
     }

@@ -172,6 +172,7 @@ impl Committer {
             }
         }
         let Some(since) = self.unsynced_since else {
+            (self.options.before_sleep)();
             return queue.recv().map(Some).map_err(|_| ());
         };
         let waited = self.now().saturating_sub(since);
@@ -210,6 +211,8 @@ impl Committer {
         let mut next = first;
         loop {
             match next? {
+                // After the disk stood still, all that a controller has tried meanwhile would happen, one Pod many times.
+                Request::Commit { reply, .. } if reply.is_closed() => {}
                 Request::Commit { transaction, reply, .. } => {
                     bytes += transaction_bytes(&transaction);
                     commits.push(Commit { transaction, reply });
@@ -425,7 +428,7 @@ fn acknowledge(outcomes: Outcomes) {
     }
 }
 
-fn transaction_bytes(transaction: &Transaction) -> usize {
+pub(super) fn transaction_bytes(transaction: &Transaction) -> usize {
     transaction
         .ops
         .iter()

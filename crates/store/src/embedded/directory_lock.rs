@@ -24,12 +24,11 @@ pub(super) struct DirectoryLock {
     _file: File,
 }
 
-/// Creates the directory (and its parents) readable by its owner only, if it is missing.
-pub(super) fn create_private(directory: &Path) -> Result<(), Error> {
-    DirBuilder::new()
-        .recursive(true)
-        .mode(0o700)
-        .create(directory)
+/// Creates the directory (and its parents) readable by its owner only, if it is missing. `synced`: its name is made durable then.
+pub(super) fn create_private(directory: &Path, synced: bool) -> Result<(), Error> {
+    let is_new = !directory.exists();
+    let made = DirBuilder::new().recursive(true).mode(0o700).create(directory);
+    made.and_then(|()| if is_new && synced { File::open(directory.join(".."))?.sync_all() } else { Ok(()) })
         .map_err(|cause| Error::backend(&format!("create {}", directory.display()), cause))
 }
 

@@ -36,7 +36,7 @@ pub use options::{
 
 use crate::contract::Store;
 use crate::error::Error;
-use crate::memory::{Past, SharedMemory};
+use crate::memory::SharedMemory;
 use crate::model::{Committed, Entry, Held, Page, Revision, Transaction};
 use crate::watch::{Earlier, Watch};
 use commit_path::CommitPath;
@@ -45,7 +45,7 @@ use database::Database;
 use directory_lock::DirectoryLock;
 use group_sizes::GroupSizes;
 use log_room::LogRoom;
-use past::PastChanges;
+use past::{PastChanges, PastOfPage};
 
 /// Name of the database file inside the store's directory.
 pub const DATABASE_FILE: &str = "store.db";
@@ -66,8 +66,9 @@ impl EmbeddedStore {
     /// Errors: `InUse` when another process (or another handle in this one) owns it; `Backend` when the file is of a newer version or
     /// unreadable.
     pub fn open(directory: &Path, options: EmbeddedOptions) -> Result<Arc<Self>, Error> {
-        directory_lock::create_private(directory)?;
+        directory_lock::create_private(directory, options.synced)?;
         let lock = DirectoryLock::acquire(directory)?;
+        backup::refuse_half_restored(directory)?;
         let file = directory.join(DATABASE_FILE);
         let (database, loaded) = Database::open(&file, options.first_revision, (options.clock)(), options.synced)?;
         let (reserved, next_row) = (loaded.reserved, loaded.next_row);
@@ -115,21 +116,19 @@ impl Store for EmbeddedStore {
     }
 
     async fn list(&self, prefix: &str, start: Option<&str>, limit: usize, at: Option<Revision>) -> Result<Page, Error> {
-        let (mut past, mut known) = (Past::new(), at.unwrap_or(Revision::MAX));
+        let (mut past, mut known) = (PastOfPage::new(start, limit), at.unwrap_or(Revision::MAX));
         loop {
             let through = {
                 let memory = self.memory.read();
                 let through = memory.spilled_through();
                 if through <= known {
-                    return memory.list(prefix, start, limit, at, &past);
+                    return memory.list(prefix, start, limit, at, &past.past);
                 }
                 through
             };
             let mut missing = self.past(prefix, known, through);
             while let Some(changes) = missing.read() {
-                for change in changes? {
-                    past.entry(change.key).or_insert(change.previous);
-                }
+                changes?.into_iter().for_each(|change| past.undo(change));
                 tokio::task::yield_now().await;
             }
             known = through;

@@ -9,6 +9,8 @@ use crate::history::{HistoryLimits, ResidentLimits};
 
 /// Requests that wait for the committer before further callers wait for a slot.
 pub const QUEUED_REQUESTS: usize = 4096;
+/// A transaction takes one more of these slots for every so many bytes: its caller may have gone, and with it all that held others back.
+pub const SLOT_BYTES: usize = 64 << 10;
 /// Transactions that one group commit (one sync) takes at most.
 pub const GROUP_TRANSACTIONS: usize = 1024;
 /// Bytes of keys and values after which a group takes no further transaction.
@@ -106,6 +108,9 @@ pub struct EmbeddedOptions {
     pub synced: bool,
     pub commit_mode: CommitMode,
     pub clock: MonotonicClock,
+    /// Called by the committer's thread when it has nothing to do: others free much of what it allocates, and an allocator may keep that
+    /// for it.
+    pub before_sleep: fn(),
 }
 
 impl EmbeddedOptions {
@@ -134,6 +139,7 @@ impl Default for EmbeddedOptions {
             synced: true,
             commit_mode: CommitMode::default(),
             clock: monotonic_clock(),
+            before_sleep: || {},
         }
     }
 }

@@ -166,6 +166,40 @@ async fn an_old_watch_reads_the_past_from_disk() {
 }
 
 #[tokio::test]
+async fn a_large_past_on_disk_comes_in_portions() {
+    let directory = in_memory();
+    let store = EmbeddedStore::open(directory.path(), EmbeddedOptions { resident_bytes: 0, ..EmbeddedOptions::default() }).unwrap();
+    conformance::a_large_past_comes_in_portions(&*store).await;
+}
+
+/// The committer stands still where it reads the clock, as it does on a disk that does not answer.
+#[tokio::test]
+async fn a_write_that_nobody_waits_for_any_more_is_not_begun() {
+    let directory = in_memory();
+    let (disk, (stands, mut standing)) = (Arc::new(tokio::sync::Mutex::new(())), tokio::sync::mpsc::unbounded_channel());
+    let its_disk = Arc::clone(&disk);
+    let clock = Arc::new(move || {
+        if its_disk.try_lock().is_err() {
+            stands.send(()).unwrap();
+            drop(its_disk.blocking_lock());
+        }
+        Duration::ZERO
+    });
+    let store = EmbeddedStore::open(directory.path(), EmbeddedOptions { clock, ..EmbeddedOptions::default() }).unwrap();
+    let frozen = disk.lock().await;
+    tokio::join!(set(&store, "first", "x"), async {
+        standing.recv().await;
+        tokio::select! {
+            biased;
+            _ = set(&store, "abandoned", "x") => panic!("the committer does not stand still"),
+            () = std::future::ready(()) => drop(frozen),
+        }
+    });
+    set(&store, "last", "x").await;
+    assert_eq!(keys(&store, "", None).await.unwrap(), ["first", "last"]);
+}
+
+#[tokio::test]
 async fn relaxed_writes_reach_the_disk_without_company() {
     let directory = tempfile::tempdir().unwrap();
     let store = open(directory.path());

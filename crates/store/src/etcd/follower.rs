@@ -12,7 +12,8 @@ use tokio::time::{Instant, timeout};
 use super::endpoints::{Failed, Pause, ended};
 use super::layout::get;
 use super::options::{
-    ATTEMPT_TIMEOUT, FEWEST_PAGE_ENTRIES, LONGEST_STALL, OPEN_DEADLINE, PAGE_BYTES, PAGE_ENTRIES, READ_DEADLINE, REPLAYED_REVISIONS, STALL,
+    ATTEMPT_TIMEOUT, COMPACT_BYTES, FEWEST_PAGE_ENTRIES, LONGEST_STALL, OPEN_DEADLINE, PAGE_BYTES, PAGE_ENTRIES, READ_DEADLINE,
+    REPLAYED_REVISIONS, STALL,
 };
 use super::shared::Shared;
 use super::wire::{self, Event, EventType, RangeRequest, RangeResponse, WatchCreateRequest};
@@ -40,6 +41,8 @@ pub(super) struct Position {
     next: i64,
     /// Of the last transaction before it. An etcd that was set back and went on gives out the same revisions, but to other transactions.
     identifier: Bytes,
+    /// Bytes of values that have come since a compaction was last asked for.
+    growth: usize,
 }
 
 /// Reads the state of a revision as old as history allows (so that watchers of an earlier process can go on) into the memory.
@@ -52,8 +55,9 @@ async fn load_from(shared: &Shared, mut base: i64) -> Result<Position, Error> {
         if let Some((entries, identifier)) = entries(shared, base).await? {
             let revision = shared.layout.revision(base);
             shared.memory.write().reset(entries.into_iter(), revision);
+            shared.outcomes.miss();
             shared.newest.send_replace(revision);
-            return Ok(Position { next: base + 1, identifier });
+            return Ok(Position { next: base + 1, identifier, growth: 0 });
         }
         // Other servers compact all the time: whoever needs longer than they pause does without history.
         base = present(shared).await?;
@@ -286,6 +290,7 @@ fn publish(shared: &Shared, events: &[Event], position: &mut Position) {
     for event in events {
         let Some(pair) = &event.kv else { continue };
         last = pair.mod_revision;
+        position.growth += pair.value.len();
         let revision = layout.revision(pair.mod_revision);
         if layout.is_newest(&pair.key) {
             identifiers.push((pair.value.clone(), revision));
@@ -312,6 +317,10 @@ fn publish(shared: &Shared, events: &[Event], position: &mut Position) {
         shared.outcomes.seen(identifier, *revision);
     }
     shared.newest.send_replace(newest);
+    if position.growth >= COMPACT_BYTES {
+        position.growth = 0;
+        shared.grown.notify_one();
+    }
     position.next = last + 1;
     if let Some((identifier, _)) = identifiers.last() {
         position.identifier = Bytes::copy_from_slice(identifier);

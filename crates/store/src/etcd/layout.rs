@@ -5,6 +5,7 @@
 //! ```text
 //! PREFIX format        version of this layout, the offset of revisions, and who made the store
 //! PREFIX newest        written by every transaction with its identifier; its revision is the newest one of the whole store
+//! PREFIX fence         written after a creation got no answer; no creation that was sent before can happen any more
 //! PREFIX objects KEY   the values
 //! ```
 
@@ -12,7 +13,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::wire::{Compare, CompareTarget, DeleteRangeRequest, KeyValue, PutRequest, RangeRequest, Request, RequestOp};
+use super::wire::{Compare, CompareResult, CompareTarget, DeleteRangeRequest, KeyValue, PutRequest, RangeRequest, Request, RequestOp};
 use crate::error::Error;
 use crate::model::{Entry, Revision};
 
@@ -45,7 +46,12 @@ pub(super) fn get(key: Vec<u8>) -> RangeRequest {
 
 /// The condition that a key was last changed at `revision` (0: does not exist).
 pub(super) fn unchanged(key: Vec<u8>, revision: i64) -> Compare {
-    Compare { target: CompareTarget::Mod as i32, key, mod_revision: Some(revision) }
+    Compare { result: CompareResult::Equal as i32, target: CompareTarget::Mod as i32, key, mod_revision: Some(revision) }
+}
+
+/// The condition that a key was not written after `revision`.
+pub(super) fn not_after(key: Vec<u8>, revision: i64) -> Compare {
+    Compare { result: CompareResult::Less as i32, ..unchanged(key, revision.saturating_add(1)) }
 }
 
 pub(super) fn put(key: Vec<u8>, value: Bytes) -> RequestOp {
@@ -88,6 +94,10 @@ impl Layout {
 
     pub(super) fn newest(&self) -> Vec<u8> {
         self.newest.clone()
+    }
+
+    pub(super) fn fence(&self) -> Vec<u8> {
+        format!("{}fence", self.prefix).into_bytes()
     }
 
     pub(super) fn is_newest(&self, key: &[u8]) -> bool {

@@ -80,6 +80,7 @@ impl EtcdStore {
             newest: watch::Sender::new(0),
             stalled: Notify::new(),
             outcomes: Outcomes::default(),
+            grown: Notify::new(),
         });
         let position = follower::load(&shared).await?;
         let (read_index, serve) = ReadIndex::new(shared.clone());
@@ -152,7 +153,11 @@ async fn compact_regularly(shared: Arc<Shared>) {
     // Not at once: a new store has no history, and would take that of its neighbours on the same etcd.
     ticks.reset();
     loop {
-        ticks.tick().await;
+        tokio::select! {
+            biased;
+            _ = ticks.tick() => {}
+            () = shared.grown.notified() => {}
+        }
         let oldest = {
             let mut memory = shared.memory.write();
             memory.evict(&shared.history, shared.now(), 0);

@@ -35,6 +35,8 @@ pub const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(10);
 pub const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Between two compactions of etcd up to where the memory's history begins.
 pub const COMPACT_INTERVAL: Duration = Duration::from_secs(60);
+/// Written bytes after which etcd is compacted before that time: a minute of large updates would fill it.
+pub const COMPACT_BYTES: usize = 32 << 20;
 /// Revisions of history that a server reads back when it starts; etcd replays about 10,000 a second.
 pub const REPLAYED_REVISIONS: u64 = 20_000;
 /// Entries of one page while everything is read.

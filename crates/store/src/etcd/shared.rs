@@ -33,6 +33,8 @@ pub(super) struct Shared {
     /// Raised when readers wait and nothing comes: the watch is to be opened again.
     pub stalled: Notify,
     pub outcomes: Outcomes,
+    /// Raised when etcd has grown so much that its compaction should not wait for its time.
+    pub grown: Notify,
 }
 
 impl Shared {
@@ -65,24 +67,37 @@ impl Shared {
 
 /// Transactions under way, and which of them were seen to have happened.
 #[derive(Debug, Default)]
-pub(super) struct Outcomes(Mutex<BTreeMap<Bytes, Option<Revision>>>);
+pub(super) struct Outcomes(Mutex<BTreeMap<Bytes, Outcome>>);
+
+#[derive(Debug, Clone, Copy)]
+enum Outcome {
+    NotSeen,
+    Seen(Revision),
+    /// Perhaps among changes that the memory has jumped over.
+    Missed,
+}
 
 impl Outcomes {
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<Bytes, Option<Revision>>> {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<Bytes, Outcome>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Remembers the transaction until the answer is dropped.
     pub(super) fn expect(&self, identifier: Bytes) -> Expected<'_> {
-        self.lock().insert(identifier.clone(), None);
+        self.lock().insert(identifier.clone(), Outcome::NotSeen);
         Expected { outcomes: self, identifier }
     }
 
     /// A transaction has happened.
     pub(super) fn seen(&self, identifier: &Bytes, revision: Revision) {
         if let Some(outcome) = self.lock().get_mut(identifier) {
-            *outcome = Some(revision);
+            *outcome = Outcome::Seen(revision);
         }
+    }
+
+    /// Transactions may have happened that will never be seen.
+    pub(super) fn miss(&self) {
+        self.lock().values_mut().filter(|outcome| matches!(outcome, Outcome::NotSeen)).for_each(|outcome| *outcome = Outcome::Missed);
     }
 }
 
@@ -92,9 +107,13 @@ pub(super) struct Expected<'a> {
 }
 
 impl Expected<'_> {
-    /// Where it happened, as far as the memory knows.
-    pub(super) fn revision(&self) -> Option<Revision> {
-        self.outcomes.lock().get(&self.identifier).copied().flatten()
+    /// Where it happened, as far as the memory has followed. `TimedOut`: nobody can tell; who took that for "not" would write it twice.
+    pub(super) fn revision(&self) -> Result<Option<Revision>, Error> {
+        match self.outcomes.lock().get(&self.identifier) {
+            Some(Outcome::Seen(revision)) => Ok(Some(*revision)),
+            Some(Outcome::Missed) => Err(Error::TimedOut("etcd's answer was lost, and so were the changes of that time".into())),
+            Some(Outcome::NotSeen) | None => Ok(None),
+        }
     }
 }
 

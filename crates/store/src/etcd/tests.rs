@@ -235,11 +235,28 @@ async fn a_member_is_killed_and_nothing_is_lost() {
     assert_eq!(stores[0].get("/count").await.unwrap().0.unwrap().value, "400");
 }
 
-/// Passes everything between a store and a member, but for the answer to the first request that contains `mark`: the connection ends when
-/// `cut` is raised.
-async fn lose_an_answer(listener: TcpListener, member: String, mark: &'static [u8], cut: Arc<Notify>) {
+/// A request that was not passed on, with the connections that it came by and was to go on by.
+struct Intercepted {
+    request: Vec<u8>,
+    client: TcpStream,
+    member: TcpStream,
+}
+
+/// A store from which everything is passed to the member and back, but for the first request that contains `/lost`.
+async fn intercepted(etcd: &Etcd) -> (Arc<EtcdStore>, oneshot::Receiver<Intercepted>) {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let url = format!("http://{}", listener.local_addr().unwrap());
+    let (found, intercepted) = oneshot::channel();
+    tokio::spawn(intercept(listener, etcd.urls()[0].trim_start_matches("http://").to_owned(), Some(found)));
+    (EtcdStore::open(options(&[url], "/p/")).await.unwrap(), intercepted)
+}
+
+fn contains(bytes: &[u8], text: &str) -> bool {
+    bytes.windows(text.len()).any(|part| part == text.as_bytes())
+}
+
+async fn intercept(listener: TcpListener, member: String, mut found: Option<oneshot::Sender<Intercepted>>) {
     let (mut requests, mut answers) = (vec![0; 1 << 16], vec![0; 1 << 16]);
-    let mut is_lost = false;
     while let Ok((mut client, _)) = listener.accept().await {
         let mut member = TcpStream::connect(&member).await.unwrap();
         loop {
@@ -253,12 +270,11 @@ async fn lose_an_answer(listener: TcpListener, member: String, mark: &'static [u
             }
             // Who does not take it any more is found out by the next read.
             let _ = client.write_all(&answers[..answered]).await;
-            let _ = member.write_all(&requests[..requested]).await;
-            if !is_lost && requests[..requested].windows(mark.len()).any(|part| part == mark) {
-                is_lost = true;
-                cut.notified().await;
+            if let Some(found) = found.take_if(|_| contains(&requests[..requested], "/lost")) {
+                let _ = found.send(Intercepted { request: requests[..requested].to_vec(), client, member });
                 break;
             }
+            let _ = member.write_all(&requests[..requested]).await;
         }
     }
 }
@@ -268,18 +284,69 @@ async fn lose_an_answer(listener: TcpListener, member: String, mark: &'static [u
 async fn what_was_made_and_deleted_does_not_come_back() {
     let etcd = Etcd::start(1, None);
     let other = open(&etcd, "/p/").await;
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let url = format!("http://{}", listener.local_addr().unwrap());
-    let (member, cut) = (etcd.urls()[0].trim_start_matches("http://").to_owned(), Arc::new(Notify::new()));
-    tokio::spawn(lose_an_answer(listener, member, b"/lost", cut.clone()));
-    let store = EtcdStore::open(options(&[url], "/p/")).await.unwrap();
+    let (store, intercepted) = intercepted(&etcd).await;
     let mut watch = other.watch("/lost", other.revision().await.unwrap()).await.unwrap();
     let creation = tokio::spawn(async move { store.commit(write(vec![put("/lost", Expect::Absent, "x")])).await });
+    let Intercepted { request, client, mut member } = intercepted.await.unwrap();
+    member.write_all(&request).await.unwrap();
     let made = watch.recv().await.unwrap().unwrap()[0].revision;
     other.commit(write(vec![delete("/lost", Expect::Revision(made))])).await.unwrap();
-    cut.notify_one();
+    drop(client);
     assert_eq!(creation.await.unwrap().unwrap().revision, made);
     assert_eq!(other.get("/lost").await.unwrap().0, None);
+}
+
+/// The first try of a creation comes to etcd after the second has succeeded and the key was deleted.
+#[tokio::test]
+async fn a_late_try_brings_nothing_back() {
+    let etcd = Etcd::start(1, None);
+    let other = open(&etcd, "/p/").await;
+    let (store, intercepted) = intercepted(&etcd).await;
+    let hang_up = async { intercepted.await.map(|Intercepted { request, member, .. }| (request, member)).unwrap() };
+    let (made, (request, mut member)) = tokio::join!(store.commit(write(vec![put("/lost", Expect::Absent, "x")])), hang_up);
+    let deleted = other.commit(write(vec![delete("/lost", Expect::Revision(made.unwrap().revision))])).await.unwrap();
+    let mut watch = other.watch("/", deleted.revision).await.unwrap();
+    member.write_all(&request).await.unwrap();
+    let refused = async {
+        // Only a transaction whose conditions fail reads the format.
+        let mut answer = Vec::new();
+        while !contains(&answer, "piecework store") {
+            assert_ne!(member.read_buf(&mut answer).await.unwrap(), 0);
+        }
+    };
+    tokio::select! {
+        biased;
+        batch = watch.recv() => panic!("it is back: {batch:?}"),
+        () = refused => {}
+    }
+}
+
+#[tokio::test]
+async fn after_missed_changes_nobody_knows_what_has_not_happened() {
+    let etcd = Etcd::start(1, None);
+    let store = open(&etcd, "/p/").await;
+    let expected = store.shared.outcomes.expect("under way".into());
+    assert!(matches!(expected.revision(), Ok(None)));
+    follower::load(&store.shared).await.unwrap();
+    assert!(matches!(expected.revision(), Err(Error::TimedOut(_))));
+}
+
+#[tokio::test]
+async fn large_updates_and_deletions_are_forgotten_before_their_time() {
+    let etcd = Etcd::start(1, None);
+    let store = EtcdStore::open(EtcdOptions { history_bytes: 4 << 20, ..options(&etcd.urls(), "/p/") }).await.unwrap();
+    let (begin, keys) = (store.revision().await.unwrap(), Vec::from_iter((0..=options::COMPACT_BYTES >> 20).map(|key| format!("/{key}"))));
+    for key in &keys {
+        set(&*store, key, &"x".repeat(1 << 20)).await;
+    }
+    let then = wire::RangeRequest { revision: store.shared.layout.etcd_revision(begin), ..layout::get(vec![0]) };
+    while store.shared.endpoints.call::<_, RangeResponse>(wire::RANGE, then.clone()).await.is_ok() {}
+    let full = store.revision().await.unwrap();
+    for key in &keys {
+        store.commit(write(vec![delete(key, Expect::Anything)])).await.unwrap();
+    }
+    store.revision().await.unwrap();
+    assert!(matches!(store.watch("/", full).await, Err(Error::Compacted { .. })), "history holds what was deleted");
 }
 
 #[tokio::test]
@@ -317,6 +384,8 @@ async fn an_etcd_that_was_set_back_and_went_on_is_read_again() {
     let mut etcd = Etcd::start(1, None);
     let store = open(&etcd, "/p/").await;
     with_files(&mut etcd, "cp -a m0 backup");
+    // A creation on the old connection would take a revision for its fence.
+    store.revision().await.unwrap();
     let lost = set(&*store, "/lost", "x").await;
     let mut watch = store.watch("/", lost).await.unwrap();
     with_files(&mut etcd, "rm -r m0; mv backup m0");

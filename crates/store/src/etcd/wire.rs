@@ -113,9 +113,11 @@ pub(super) struct ResponseOp {
     pub range: Option<RangeResponse>,
 }
 
-/// A comparison with EQUAL of a key's revisions; `mod_revision` 0 means that the key does not exist.
+/// A comparison of a key's revisions; `mod_revision` 0 means that the key does not exist.
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct Compare {
+    #[prost(enumeration = "CompareResult", tag = "1")]
+    pub result: i32,
     #[prost(enumeration = "CompareTarget", tag = "2")]
     pub target: i32,
     #[prost(bytes = "vec", tag = "3")]
@@ -123,6 +125,13 @@ pub(super) struct Compare {
     /// Of a oneof in etcd, so it is sent also when it is 0.
     #[prost(int64, optional, tag = "6")]
     pub mod_revision: Option<i64>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, prost::Enumeration)]
+#[repr(i32)]
+pub(super) enum CompareResult {
+    Equal = 0,
+    Less = 2,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, prost::Enumeration)]

@@ -1,7 +1,8 @@
 //! One transaction: compared with the state it was decided on, tried until its outcome is known.
 //!
 //! In: operations with expectations. Out: the revision, or the key in conflict. Never: a second application of one transaction: its
-//! conditions name the state of every key, and its identifier tells whether an earlier try has happened.
+//! conditions name the state of every key, and its identifier tells whether an earlier try has happened. The conditions of a
+//! creation hold again when what it made is deleted, so a try of it that may still be on its way is fenced off before the next one.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,7 +13,7 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use super::endpoints::{Failed, Pause};
-use super::layout::{delete, get, put, unchanged};
+use super::layout::{delete, get, not_after, put, unchanged};
 use super::options::{READ_DEADLINE, WRITE_DEADLINE};
 use super::read_index::look;
 use super::shared::{Expected, Shared};
@@ -48,8 +49,8 @@ fn decide(ops: &[Op], states: &States) -> Decision {
     Decision::Nothing(ops.iter().filter_map(state).map(|entry| entry.mod_revision).max())
 }
 
-/// States as etcd holds them, and the store's newest revision at that moment.
-struct Fresh {
+/// States, and the store's newest revision at their moment.
+struct Known {
     states: States,
     newest: Revision,
 }
@@ -75,35 +76,34 @@ impl Writer {
         let ops = &transaction.ops;
         refuse_duplicates(ops)?;
         let begun = Instant::now();
-        let mut states: States = {
+        let mut known = {
             let memory = shared.memory.read();
-            ops.iter().map(|op| (op.key().clone(), memory.entry(op.key()).cloned())).collect()
+            Known { states: ops.iter().map(|op| (op.key().clone(), memory.entry(op.key()).cloned())).collect(), newest: memory.newest() }
         };
         // What the memory says may be old, so only etcd's own word ends this without a write.
-        let mut fresh: Option<Revision> = None;
+        let mut is_fresh = false;
         loop {
-            match (decide(ops, &states), fresh) {
+            match (decide(ops, &known.states), is_fresh) {
                 (Decision::Write, _) => {
                     let number = self.next.fetch_add(1, Ordering::Relaxed);
                     let expected = shared.outcomes.expect(Bytes::from(format!("{} {number}", self.instance)));
-                    match write(shared, ops, &states, &expected, begun, caller).await? {
+                    match write(shared, ops, &known, &expected, begun, caller).await? {
                         Ok(revision) => return Ok(Committed { revision }),
-                        Err(now) => (states, fresh) = (now.states, Some(now.newest)),
+                        Err(now) => (known, is_fresh) = (now, true),
                     }
                     if begun.elapsed() >= WRITE_DEADLINE {
                         return Err(Error::Unavailable("the keys of a transaction change all the time".into()));
                     }
                 }
-                (Decision::Conflict(key), Some(_)) => {
-                    let actual = states.remove(&key).flatten();
+                (Decision::Conflict(key), true) => {
+                    let actual = known.states.remove(&key).flatten();
                     return Err(Error::Conflict { key, actual });
                 }
-                (Decision::Nothing(of_keys), Some(newest)) => return Ok(Committed { revision: of_keys.unwrap_or(newest) }),
-                (_, None) => {
+                (Decision::Nothing(of_keys), true) => return Ok(Committed { revision: of_keys.unwrap_or(known.newest) }),
+                (_, false) => {
                     let request = TxnRequest { success: reads(shared, ops), ..TxnRequest::default() };
                     let answer: Option<TxnResponse> = shared.endpoints.read(wire::TXN, request, READ_DEADLINE).await?;
-                    let now = fresh_of(shared, ops, &answer.unwrap_or_default().responses)?;
-                    (states, fresh) = (now.states, Some(now.newest));
+                    (known, is_fresh) = (fresh_of(shared, ops, &answer.unwrap_or_default().responses)?, true);
                 }
             }
         }
@@ -116,7 +116,7 @@ fn reads(shared: &Shared, ops: &[Op]) -> Vec<RequestOp> {
     keys.map(|key| Request::Range(get(key)).into()).collect()
 }
 
-fn fresh_of(shared: &Shared, ops: &[Op], responses: &[ResponseOp]) -> Result<Fresh, Error> {
+fn fresh_of(shared: &Shared, ops: &[Op], responses: &[ResponseOp]) -> Result<Known, Error> {
     let pair = |response: &ResponseOp| response.range.as_ref().and_then(|range| range.kvs.first().cloned());
     let Some((values, [newest, format])) = responses.split_at_checked(ops.len()) else {
         return Err(Error::Backend("etcd answered a transaction with another number of reads".into()));
@@ -127,25 +127,40 @@ fn fresh_of(shared: &Shared, ops: &[Op], responses: &[ResponseOp]) -> Result<Fre
         .zip(values)
         .map(|(op, response)| (op.key().clone(), pair(response).map(|pair| shared.layout.entry_of(op.key().clone(), &pair))))
         .collect();
-    Ok(Fresh { states, newest: shared.layout.revision(newest.mod_revision) })
+    Ok(Known { states, newest: shared.layout.revision(newest.mod_revision) })
 }
 
 /// Where a try without an answer has happened, if it has.
 async fn happened(shared: &Shared, expected: &Expected<'_>) -> Result<Option<Revision>, Error> {
     let current = async { shared.reached(look(shared).await?, WRITE_DEADLINE).await };
     current.await.map_err(|error| Error::TimedOut(error.to_string()))?;
-    Ok(expected.revision())
+    expected.revision()
+}
+
+/// Out: etcd's revision of it. No creation that was sent before can happen after it.
+async fn raise_fence(shared: &Shared, expected: &Expected<'_>) -> Result<i64, Error> {
+    let layout = &shared.layout;
+    let success = vec![put(layout.fence(), Bytes::new()), put(layout.newest(), [&expected.identifier[..], b" fence"].concat().into())];
+    let request = TxnRequest { compare: vec![is_there(shared)], success, failure: Vec::new() };
+    let answer: Result<Option<TxnResponse>, Error> = shared.endpoints.read(wire::TXN, request, WRITE_DEADLINE).await;
+    let raised = answer.and_then(|answer| answer.filter(|answer| answer.succeeded).ok_or_else(|| shared.lost()));
+    raised.map(|answer| wire::revision(answer.header.as_ref())).map_err(|error| Error::TimedOut(error.to_string()))
+}
+
+/// Or a creation would succeed in an etcd that has lost the store, and make it look like one.
+fn is_there(shared: &Shared) -> wire::Compare {
+    unchanged(shared.format.key.to_vec(), shared.format.mod_revision)
 }
 
 /// Out: the revision, or what the keys are now, if they are not as they were thought to be and nothing was written.
 async fn write(
     shared: &Shared,
     ops: &[Op],
-    states: &States,
+    Known { states, newest }: &Known,
     expected: &Expected<'_>,
     begun: Instant,
     caller: &oneshot::Sender<()>,
-) -> Result<Result<Revision, Fresh>, Error> {
+) -> Result<Result<Revision, Known>, Error> {
     let layout = &shared.layout;
     let known = |op: &Op| states.get(op.key()).and_then(Option::as_ref).map_or(0, |entry| layout.etcd_revision(entry.mod_revision));
     let mut success: Vec<RequestOp> = ops
@@ -157,16 +172,20 @@ async fn write(
         })
         .collect();
     success.push(put(layout.newest(), expected.identifier.clone()));
-    // Or a creation would succeed in an etcd that has lost the store, and make it look like one.
-    let is_there = unchanged(shared.format.key.to_vec(), shared.format.mod_revision);
-    let compare = ops.iter().map(|op| unchanged(layout.object(op.key()), known(op))).chain([is_there]).collect();
+    let compare = ops.iter().map(|op| unchanged(layout.object(op.key()), known(op))).chain([is_there(shared)]).collect();
     let request = TxnRequest { compare, success, failure: reads(shared, ops) };
-    // Such conditions hold again when what an earlier try made is deleted; another try would bring it back.
     let only_creates = ops.iter().all(|op| known(op) == 0 || matches!(op, Op::Check { .. }));
+    let mut sent_after = layout.etcd_revision(*newest);
     let mut pause = Pause::new();
     let (mut tries, mut unknown) = (0, false);
     loop {
-        let why = match shared.endpoints.call::<_, TxnResponse>(wire::TXN, request.clone()).await {
+        // Such as the controllers of a leader that has lost etcd: by now another one may have done the same.
+        if caller.is_closed() {
+            return Err(Error::Closed);
+        }
+        let mut request = request.clone();
+        request.compare.extend(only_creates.then(|| not_after(layout.fence(), sent_after)));
+        let why = match shared.endpoints.call::<_, TxnResponse>(wire::TXN, request).await {
             Ok(answer) if answer.succeeded => return Ok(Ok(layout.revision(wire::revision(answer.header.as_ref())))),
             Ok(answer) => {
                 let fresh = fresh_of(shared, ops, &answer.responses)?;
@@ -192,15 +211,12 @@ async fn write(
         if tries % shared.endpoints.len() == 0 {
             pause.wait().await;
         }
-        if unknown
-            && only_creates
-            && let Some(revision) = happened(shared, expected).await?
-        {
-            return Ok(Ok(revision));
-        }
-        // Such as the controllers of a leader that has lost etcd: by now another one may have done the same.
-        if caller.is_closed() {
-            return Err(Error::Closed);
+        if unknown && only_creates {
+            sent_after = raise_fence(shared, expected).await?;
+            if let Some(revision) = happened(shared, expected).await? {
+                return Ok(Ok(revision));
+            }
+            unknown = false;
         }
     }
 }
