@@ -3,10 +3,12 @@
 //! In: a body stream and its Content-Type. Out: a JSON value and the paths of its duplicate keys. Never: more than `MAX_BODY_BYTES` in
 //! memory.
 
+use std::collections::BTreeSet;
+
 use axum::body::Body;
 use bytes::{Bytes, BytesMut};
 use http::{
-    HeaderMap,
+    HeaderMap, HeaderValue,
     header::{CONTENT_TYPE, EXPECT},
 };
 use http_body::Body as _;
@@ -59,6 +61,23 @@ pub(crate) fn expected(headers: &HeaderMap, body: &Body) -> Outcome<()> {
 pub(crate) fn media_type(headers: &HeaderMap) -> String {
     let text = headers.get(CONTENT_TYPE).and_then(|value| value.to_str().ok()).unwrap_or("");
     text.split(';').next().unwrap_or("").trim().to_ascii_lowercase()
+}
+
+/// Whether a short body may stand for megabytes: YAML with aliases, or a JSON patch that copies. Told without parsing, so some are taken
+/// for such that are not.
+pub(crate) fn may_expand(headers: &HeaderMap, bytes: &[u8]) -> bool {
+    let has = |text: &[u8], part: &[u8]| text.windows(part.len()).any(|other| other.eq_ignore_ascii_case(part));
+    // First letters of the names of anchors, or of aliases.
+    let names = |mark| bytes.windows(2).filter(move |pair| pair[0] == mark && !pair[1].is_ascii_whitespace()).map(|pair| pair[1]);
+    match headers.get(CONTENT_TYPE).map(HeaderValue::as_bytes) {
+        Some(media_type) if has(media_type, b"yaml") => {
+            let anchors: BTreeSet<u8> = names(b'&').collect();
+            names(b'*').any(|alias| anchors.contains(&alias))
+        }
+        // A letter may be written as its number.
+        Some(media_type) if has(media_type, b"json-patch") => [&b"copy"[..], br"\u006", br"\u007"].iter().any(|part| has(bytes, part)),
+        _ => false,
+    }
 }
 
 /// Parses an object body. A missing Content-Type is JSON (spec/api.md 1); an unknown one is 415.
@@ -118,4 +137,26 @@ fn first_document(bytes: &[u8]) -> &[u8] {
 /// The first line of the parser's message, without its advice for programmers.
 fn told(text: &str) -> &str {
     text.lines().next().unwrap_or("").split("; use from_str").next().unwrap_or("")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn which_bodies_may_expand() {
+        let rows = [
+            ("application/yaml", "a: &x [1]\nb: [*x, *x]", true),
+            ("application/apply-patch+YAML", "{a: &x 1, b: *x}", true),
+            ("application/yaml", "command: rm * && ls *.txt 2>&1", false),
+            ("application/json", r#"{"a": "&x *x copy"}"#, false),
+            ("application/json-patch+json", r#"[{"op": "copy"}]"#, true),
+            ("application/json-patch+json", r#"[{"op": "c\u006fpy"}]"#, true),
+            ("application/json-patch+json", r#"[{"op": "remove"}]"#, false),
+        ];
+        for (media_type, body, expected) in rows {
+            let headers = HeaderMap::from_iter([(CONTENT_TYPE, HeaderValue::from_static(media_type))]);
+            assert_eq!(may_expand(&headers, body.as_bytes()), expected, "{body}");
+        }
+    }
 }

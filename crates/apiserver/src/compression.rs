@@ -25,7 +25,8 @@ pub(crate) fn wanted(headers: &HeaderMap) -> bool {
     })
 }
 
-pub(crate) async fn compress(response: Response<Body>) -> Response<Body> {
+/// `seat` is kept until the work is done, also when nobody waits for that any more.
+pub(crate) async fn compress<S: Default + Send + 'static>(response: Response<Body>, seat: &mut S) -> Response<Body> {
     let large = response.body().size_hint().exact().is_some_and(|length| length > MIN_COMPRESSED_BYTES);
     if !large || response.headers().contains_key(header::CONTENT_ENCODING) {
         return response;
@@ -35,13 +36,14 @@ pub(crate) async fn compress(response: Response<Body>) -> Response<Body> {
     let Ok(plain) = body.collect().await.map(http_body_util::Collected::to_bytes) else {
         return Response::from_parts(parts, Body::empty());
     };
-    let source = plain.clone();
+    let (source, kept) = (plain.clone(), std::mem::take(seat));
     let compressed = tokio::task::spawn_blocking(move || {
         let mut encoder = GzEncoder::new(Vec::with_capacity(source.len() / 8), Compression::fast());
-        encoder.write_all(&source)?;
-        encoder.finish()
+        (encoder.write_all(&source).and_then(|()| encoder.finish()).ok(), kept)
     });
-    let Ok(Ok(compressed)) = compressed.await else { return Response::from_parts(parts, Body::from(plain)) };
+    let (compressed, kept) = compressed.await.unwrap_or_default();
+    *seat = kept;
+    let Some(compressed) = compressed else { return Response::from_parts(parts, Body::from(plain)) };
     parts.headers.remove(header::CONTENT_LENGTH);
     parts.headers.insert(header::CONTENT_ENCODING, HeaderValue::from_static("gzip"));
     parts.headers.append(header::VARY, HeaderValue::from_static("Accept-Encoding"));
@@ -72,10 +74,12 @@ mod tests {
 
     #[tokio::test]
     async fn only_what_is_large() {
-        let small = compress(Response::new(Body::from("x"))).await;
+        let small = compress(Response::new(Body::from("x")), &mut ()).await;
         assert!(!small.headers().contains_key(header::CONTENT_ENCODING));
         let text = "x".repeat(200_000);
-        let large = compress(Response::new(Body::from(text.clone()))).await;
+        let mut seat = Some("mine");
+        let large = compress(Response::new(Body::from(text.clone())), &mut seat).await;
+        assert_eq!(seat, Some("mine"));
         assert_eq!(large.headers()[header::CONTENT_ENCODING], "gzip");
         let bytes = large.into_body().collect().await.unwrap().to_bytes();
         let mut read = String::new();

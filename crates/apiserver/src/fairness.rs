@@ -20,6 +20,7 @@ use http::{
 use http_body::Body as _;
 use piecework_api::status::Status;
 use piecework_fairness::{Seat, Seats, name};
+use tokio::sync::Semaphore;
 
 use crate::{
     access::nodes,
@@ -31,6 +32,7 @@ use crate::{
     failure::{Failure, Outcome},
     keys,
     path::Target,
+    revisions::WAITING_FOR_REVISIONS,
     state::Exchange,
     unsent::{self, Unsent},
     verb::Verb,
@@ -63,6 +65,7 @@ pub(crate) struct Fairness {
     nodes: Seats,
     arrived: WaitingBodies,
     arrived_from_nodes: WaitingBodies,
+    pub(crate) waiting_for_revisions: Semaphore,
     /// Apart from the others: one of these can fill its room alone.
     pub(crate) unsent_lists: Unsent,
     pub(crate) unsent_objects: Unsent,
@@ -89,6 +92,7 @@ impl Default for Fairness {
             nodes: Seats::new(SEATS),
             arrived: WaitingBodies::default(),
             arrived_from_nodes: WaitingBodies::default(),
+            waiting_for_revisions: Semaphore::new(WAITING_FOR_REVISIONS),
             unsent_lists: Unsent::default(),
             unsent_objects: Unsent::default(),
         }
@@ -100,7 +104,7 @@ pub(crate) enum Work {
     Read,
     Write,
     LargeList,
-    /// Its body is large, or the object that it names.
+    /// Its body is large or may become so, or the object that it names.
     LargeObject,
     /// Of a collection. It may take a minute, which no list and no object should wait for.
     LargeDeletion,
@@ -198,7 +202,8 @@ impl Exchange {
         let mut arrived = self.peer.map(|_| all.begin(&self.caller));
         let charge = |bytes| if arrived.as_mut().is_none_or(|arrived| arrived.add(bytes)) { Ok(()) } else { Err(full()) };
         let bytes = body::read(body, charge).await?;
-        self.wait_for_seat(if bytes.len() < LARGE_BYTES { Work::Write } else { Work::LargeObject }).await?;
+        let is_large = bytes.len() >= LARGE_BYTES || body::may_expand(&self.headers, &bytes);
+        self.wait_for_seat(if is_large { Work::LargeObject } else { Work::Write }).await?;
         Ok(bytes)
     }
 
@@ -334,6 +339,7 @@ mod tests {
             ("GET", format!("{CONFIGMAPS}?watch=true&resourceVersion={version}"), "", ""),
             ("GET", format!("{CONFIGMAPS}?fieldSelector=metadata.name%3Dsmall"), "", ""),
             ("GET", elsewhere.to_owned(), "", ""),
+            ("GET", format!("{elsewhere}?resourceVersion={version}&resourceVersionMatch=Exact"), "", "lists"),
             ("GET", format!("{CONFIGMAPS}/large"), "", "objects"),
             ("GET", format!("{CONFIGMAPS}/small"), "", ""),
             ("DELETE", format!("{CONFIGMAPS}/large?dryRun=All"), "", "objects"),

@@ -51,6 +51,8 @@ pub(crate) async fn visit_in_turn(exchange: &Exchange, path: &ResourcePath, opti
     let at = snapshot(state, options).await?;
     let looked_at = match only_name(kind, namespace, options, at) {
         Some(_) => 0,
+        // What there was then, and how much has happened since, nobody knows before it is read.
+        None if at.is_some() => usize::MAX,
         None => state.store.held(&keys::collection(kind, namespace)).in_directory,
     };
     exchange.sit_to_list(looked_at).await?;

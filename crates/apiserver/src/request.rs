@@ -149,7 +149,7 @@ pub(crate) async fn handle(state: Arc<State>, origin: Origin, request: Request<B
         response = indentation::indent(response).await;
     }
     if matches!(asked.verb, Verb::Get | Verb::List) && compression::wanted(&exchange.headers) {
-        response = compression::compress(response).await;
+        response = compression::compress(response, &mut exchange.seat).await;
     }
     if asked.method == Method::HEAD {
         respond::head_only(&mut response);

@@ -15,6 +15,8 @@ use crate::{
 
 /// How long a read waits for a revision that does not exist yet.
 pub const FRESHNESS_TIMEOUT: Duration = Duration::from_secs(3);
+/// Reads that wait so; more get their 504 at once. Each is told of every write, and no revision that a client has seen needs a wait.
+pub const WAITING_FOR_REVISIONS: usize = 64;
 
 /// A `resourceVersion` of a query; 400 when it is no number.
 pub(crate) fn parse(text: &str) -> Outcome<Revision> {
@@ -31,6 +33,7 @@ pub(crate) async fn reached(state: &State, wanted: Revision) -> Outcome<()> {
         return Ok(());
     }
     let waited = tokio::time::timeout(FRESHNESS_TIMEOUT, async {
+        let Ok(_place) = state.fairness.waiting_for_revisions.try_acquire() else { return Ok(false) };
         let mut changes = state.store.watch("/", current).await?;
         while let Some(batch) = changes.recv().await {
             if batch?.iter().any(|change| change.revision >= wanted) {
@@ -46,5 +49,23 @@ pub(crate) async fn reached(state: &State, wanted: Revision) -> Outcome<()> {
             let message = format!("Too large resource version: {wanted}, current: {current}");
             Err(Status::timeout(message, Some(Status::version_too_large_cause())).into())
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::FutureExt;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn only_so_many_wait() {
+        let server = crate::tests::server().await;
+        let wait = || tokio::task::unconstrained(reached(&server.api.state, Revision::MAX)).boxed();
+        let mut waiting: Vec<_> = (0..WAITING_FOR_REVISIONS).map(|_| wait()).collect();
+        assert!(waiting.iter_mut().all(|one| one.now_or_never().is_none()));
+        assert!(matches!(wait().now_or_never(), Some(Err(_))));
+        waiting.pop();
+        assert!(wait().now_or_never().is_none());
     }
 }

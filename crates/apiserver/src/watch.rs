@@ -168,10 +168,13 @@ impl Events {
                 () = stopped(&mut self.stop) => return None,
                 // Before the changes: who reads more slowly than they come never runs out of them.
                 () = &mut self.deadline => {
-                    if self.bookmarks.is_some() {
-                        self.bookmark().await;
+                    // Who has not read for long gets nothing of that time: his rights were looked at only when the watch began.
+                    if self.deadline.deadline().elapsed() < BOOKMARK_INTERVAL {
+                        if self.bookmarks.is_some() {
+                            self.bookmark().await;
+                        }
+                        self.catch_up();
                     }
-                    self.catch_up();
                     (self.changes, self.left_behind) = (None, None);
                 }
                 batch = next_batch(&self.member, changes) => match batch {
@@ -350,6 +353,17 @@ mod tests {
         let told = told(&mut events).await.unwrap();
         assert!(told.contains(r#""code":410"#), "{told}");
         assert!(events.next().await.is_none());
+    }
+
+    #[tokio::test]
+    async fn who_reads_long_after_the_end_gets_nothing() {
+        let server = crate::tests::server().await;
+        let mut events = events(&server.api.state, server.api.state.store.watch("/core/configmaps/", 1).await.unwrap());
+        tokio::time::pause();
+        tokio::time::advance(3 * BOOKMARK_INTERVAL).await;
+        tokio::time::resume();
+        server.post(crate::tests::CONFIGMAPS, &piecework_json::json!({"metadata": {"name": "later"}})).await.expect(201);
+        assert_eq!(told(&mut events).await, None);
     }
 
     #[tokio::test]

@@ -217,7 +217,7 @@ async fn certificates_are_renewed_before_they_end() {
 async fn the_token_replaces_a_certificate_that_is_refused_for_its_time() {
     let cluster = cluster().await;
     cluster.make_token().await;
-    for days in [400, -1] {
+    for days in [400, -2] {
         let clock = Arc::new(Settable::default());
         let entered = tokio::time::timeout(PATIENCE, enter(cluster.options(Some(TOKEN)), clock.clone())).await;
         let mut membership = entered.unwrap().unwrap();

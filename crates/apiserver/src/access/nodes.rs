@@ -16,7 +16,7 @@ use super::{Attributes, ResourceAttributes, node_index::Used};
 use crate::{authentication::Identity, failure::Outcome, get, state::State};
 
 /// Group of node agents.
-const GROUP: &str = "system:nodes";
+pub(crate) const GROUP: &str = "system:nodes";
 const USER_PREFIX: &str = "system:node:";
 /// Where the Leases of nodes are.
 const LEASES: &str = "kube-node-lease";

@@ -12,10 +12,12 @@ use rcgen::{
 };
 
 use super::{Error, Pki, certificate_der, error::invalid, pem, subject};
-use crate::clock;
+use crate::{access::nodes, clock};
 
 /// How far back a certificate begins, so that clocks may differ a little (upstream's).
 const BACKDATE_SECONDS: i64 = 300;
+/// The same for a node's usual ones: a clock that is set back by hours would cut it off.
+const NODE_BACKDATE_SECONDS: i64 = 24 * 3600;
 /// Longest and usual validity of what the API issues, in seconds: a year (upstream's).
 pub const ISSUED_SECONDS: i64 = 365 * 24 * 3600;
 
@@ -40,7 +42,9 @@ fn parameters(request: &Request, usages: &[String], seconds: Option<i64>, now: T
     }
     let mut params = CertificateParams::default();
     let instant = |second: i64| rcgen::date_time_ymd(1970, 1, 1) + Duration::from_secs(second.max(0).unsigned_abs());
-    params.not_before = instant(now.as_second() - BACKDATE_SECONDS);
+    // Not one of a few hours: renewals go by the share of its time that is over.
+    let of_node = seconds.is_none() && request.names.groups.iter().any(|group| group == nodes::GROUP);
+    params.not_before = instant(now.as_second() - if of_node { NODE_BACKDATE_SECONDS } else { BACKDATE_SECONDS });
     params.not_after = instant(now.as_second() + seconds.unwrap_or(ISSUED_SECONDS).min(ISSUED_SECONDS));
     params.use_authority_key_identifier_extension = true;
     params.is_ca = IsCa::ExplicitNoCa;
@@ -109,6 +113,8 @@ mod tests {
         let authority = certificate_der(&pki.ca_pem).unwrap();
         let (_, authority) = X509Certificate::from_der(&authority).unwrap();
         parsed.verify_signature(Some(authority.public_key())).unwrap();
+        let now = clock::now();
+        assert_eq!(now.as_second() - parameters(&request, &usages, None, now).unwrap().not_before.unix_timestamp(), 24 * 3600);
         assert!(pki.sign_request(&request, &["cert sign".to_owned()], None).is_err());
     }
 }

@@ -7,7 +7,8 @@ use std::path::Path;
 
 use piecework_store::{Error as StoreError, Expect, Op, Store, Transaction};
 
-use super::{Error, Pki, files};
+use super::{CA_NAME, Error, Pki, TokenKey, files, issue};
+use crate::clock;
 
 /// Where the store keeps the authority: the file names below `pki`, the certificate last.
 const FILES: [&str; 3] = ["ca.key", "service-accounts.key", "ca.crt"];
@@ -38,17 +39,19 @@ impl Pki {
                 files::private_directory(&directory)?;
                 for name in FILES {
                     let text = text(name).ok_or_else(|| Error::Directory(format!("the authority in the store lacks {name}")))?;
-                    files::write_private(&directory.join(name), &text)?;
+                    // The disk may be full.
+                    if files::read(&directory.join(name))?.as_ref() != Some(&text) {
+                        files::write_private(&directory.join(name), &text)?;
+                    }
                 }
                 return Pki::open(dir);
             }
-            Pki::open(dir)?.token_key()?;
-            let mut ops = Vec::new();
-            for name in FILES {
-                let path = directory.join(name);
-                let text = files::read(&path)?.ok_or_else(|| Error::Directory(format!("{} is missing", path.display())))?;
-                ops.push(Op::Put { key: format!("{PREFIX}{name}").into(), expect: Expect::Absent, value: text.into() });
-            }
+            let put = |(name, text): (&str, String)| Op::Put {
+                key: format!("{PREFIX}{name}").into(),
+                expect: Expect::Absent,
+                value: text.into(),
+            };
+            let ops = FILES.into_iter().zip(proposal(dir)?).map(put).collect();
             match store.commit(Transaction { ops, relaxed: false }).await {
                 // In the case of a conflict another server was first: its authority is everybody's.
                 Ok(_) | Err(StoreError::Conflict { .. }) => {}
@@ -56,6 +59,18 @@ impl Pki {
             }
         }
     }
+}
+
+/// The texts of `FILES` that this server offers. New ones are not written: if another server's won, they would keep this one out.
+fn proposal(dir: &Path) -> Result<Vec<String>, Error> {
+    let path = |name| dir.join("pki").join(name);
+    if files::read(&path("ca.key"))?.is_none() && files::read(&path("ca.crt"))?.is_none() {
+        let (certificate, key) = issue::authority(CA_NAME, clock::now())?;
+        return Ok(vec![key, TokenKey::generate()?, certificate]);
+    }
+    Pki::open(dir)?.token_key()?;
+    let text = |name| files::read(&path(name))?.ok_or_else(|| Error::Directory(format!("{} is missing", path(name).display())));
+    FILES.into_iter().map(text).collect()
 }
 
 #[cfg(test)]
@@ -69,6 +84,8 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let place = |name: &str| directory.path().join(name);
         let store = EmbeddedStore::open(&place("store"), EmbeddedOptions::default()).unwrap();
+        // As far as a server comes that is killed before its commit.
+        proposal(&place("second")).unwrap();
         let first = Pki::open_shared(&place("first"), &*store).await.unwrap();
         let second = Pki::open_shared(&place("second"), &*store).await.unwrap();
         assert_eq!(first.ca_pem, second.ca_pem);
