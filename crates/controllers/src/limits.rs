@@ -28,6 +28,8 @@ pub const TTL_WORKERS: usize = 16;
 pub const GC_WORKERS: usize = 32;
 /// Owners that the garbage collector remembers as gone (upstream's number).
 pub const GC_ABSENT_OWNERS: usize = 500;
+/// How often an object is looked at whose owner exists, but is not in the cache: nothing would tell of its end.
+pub const GC_UNSEEN_OWNER_PERIOD: Duration = Duration::from_secs(30);
 /// Services whose endpoints are worked on at the same time.
 pub const ENDPOINTS_WORKERS: usize = 2;
 /// How often what a quota counts is counted anew (upstream's period).
@@ -72,6 +74,8 @@ pub const QUEUE_HEAD: usize = 64;
 pub const QUEUE_TAIL_PAUSE: Duration = Duration::from_micros(100);
 /// Delay after a binding failed; doubles up to the cap (spec/jobs.md 11).
 pub const SCHEDULING_RETRY_BASE: Duration = Duration::from_secs(1);
+/// How long a Pod keeps its room whose binding may have happened, before it is decided anew.
+pub const BINDING_DOUBT: Duration = Duration::from_secs(10);
 /// Longest delay between tries of a binding.
 pub const SCHEDULING_RETRY_CAP: Duration = Duration::from_secs(10);
 /// How often a volume is looked at whose claim exists, but is not in the cache. The same for a claim and its Pod.

@@ -111,7 +111,8 @@ impl Shell {
         }
         let known = namespace.status.as_ref().and_then(|status| status.conditions.as_deref()).unwrap_or_default();
         if let Some(conditions) = conditions(&left, known, self.clock.now()) {
-            let document = Patch::Merge(json!({"status": {"conditions": conditions}}));
+            // Not to another of that name, which would then be finalized in its place.
+            let document = Patch::Merge(json!({"metadata": {"uid": namespace.metadata.uid}, "status": {"conditions": conditions}}));
             namespace = match patch_status(&namespaces, &name, FIELD_MANAGER, &document).await {
                 Err(error) if is_not_found(&error) => return Ok(Again::No),
                 written => written?,

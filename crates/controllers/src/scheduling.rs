@@ -111,6 +111,7 @@ pub(crate) fn start(informers: &mut Informers, client: &Client, clock: &Arc<dyn 
         namespaces: informers.namespaces.cache.clone(),
         budgets: informers.disruption_budgets.cache.clone(),
         assumed: BTreeMap::new(),
+        doubted: BTreeMap::new(),
         told: BTreeMap::new(),
         untold: Untold::default(),
         repeats: AtomicUsize::new(0),
@@ -126,6 +127,7 @@ pub(crate) fn start(informers: &mut Informers, client: &Client, clock: &Arc<dyn 
         shell.budgets.synced().await;
         loop {
             let again = shell.round().await;
+            let again = shell.doubted.values().map(|until| until.duration_since(Instant::now())).fold(again, Duration::min);
             tokio::select! {
                 biased;
                 () = changed.notified() => {}
@@ -156,6 +158,8 @@ struct Shell {
     budgets: Cache<PodDisruptionBudget>,
     /// Pods by UID as bound, until the watch shows it.
     assumed: BTreeMap<String, Arc<Placed>>,
+    /// Those of them whose binding got no answer, and until when the watch is waited for.
+    doubted: BTreeMap<String, Instant>,
     /// What each Pod that could not be placed was told last.
     told: BTreeMap<String, Told>,
     untold: Untold,
@@ -193,6 +197,11 @@ impl Shell {
                 Outcome::Bound(placed) => {
                     self.assumed.insert(ownership::uid(&placed.pod.metadata).to_owned(), placed);
                 }
+                Outcome::Doubted(placed) => {
+                    let uid = ownership::uid(&placed.pod.metadata).to_owned();
+                    self.doubted.insert(uid.clone(), Instant::now() + limits::BINDING_DOUBT);
+                    self.assumed.insert(uid, placed);
+                }
                 Outcome::Told { pod_uid, told } => {
                     self.told.insert(pod_uid, told);
                 }
@@ -214,7 +223,9 @@ impl Shell {
     /// Who waits, and, if anybody does, who takes room, both at one moment.
     fn look(&mut self, only_head: bool) -> (Round, Vec<Arc<Placed>>) {
         let pods = self.pods.lock().unwrap_or_else(PoisonError::into_inner);
-        self.assumed.retain(|uid, _| pods.waiting.contains_key(uid));
+        let now = Instant::now();
+        self.assumed.retain(|uid, _| pods.waiting.contains_key(uid) && self.doubted.get(uid).is_none_or(|until| *until > now));
+        self.doubted.retain(|uid, _| self.assumed.contains_key(uid));
         if !only_head {
             self.told.retain(|uid, _| pods.waiting.contains_key(uid));
         }
@@ -260,7 +271,15 @@ impl Shell {
         binding.metadata.name = Some(name.clone());
         binding.metadata.namespace = Some(namespace.clone());
         binding.metadata.uid = pod.metadata.uid.clone();
-        let IgnoredAny = api.create_subresource("binding", &name, &writes::parameters(), &binding).await?;
+        match api.create_subresource("binding", &name, &writes::parameters(), &binding).await {
+            Ok(IgnoredAny) => {}
+            // If its room went to another Pod, the node would fail one of the two.
+            Err(error) if writes::may_have_happened(&error) => {
+                crate::work::complain("scheduling", &name, &error);
+                return Ok(Outcome::Doubted(Arc::new(Placed::on(node, pod))));
+            }
+            Err(error) => return Err(error),
+        }
         self.note(&pod, EventType::Normal, "Scheduled", format!("Successfully assigned {namespace}/{name} to {node}"));
         Ok(Outcome::Bound(Arc::new(Placed::on(node, pod))))
     }
@@ -338,6 +357,7 @@ impl Told {
 
 enum Outcome {
     Bound(Arc<Placed>),
+    Doubted(Arc<Placed>),
     Told { pod_uid: String, told: Told },
     Unchanged,
     Failed,

@@ -384,12 +384,11 @@ impl Shell {
         let path = host.directory.join(&name);
         let make = {
             let path = path.clone();
-            let above = host.directory.clone();
             move || {
                 std::fs::create_dir_all(&path)?;
                 std::fs::set_permissions(&path, std::fs::Permissions::from_mode(VOLUME_MODE))?;
                 // Nobody makes it again, and the volume that names it will be durable.
-                [&path, &above].into_iter().try_for_each(|directory| std::fs::File::open(directory)?.sync_all())
+                path.ancestors().take(3).try_for_each(|directory| std::fs::File::open(directory)?.sync_all())
             }
         };
         if let Err(source) = tokio::task::spawn_blocking(make).await.unwrap_or_else(|error| Err(io::Error::other(error))) {

@@ -143,6 +143,14 @@ pub fn said(error: &Error) -> String {
     }
 }
 
+/// No answer has come, or that of somebody who got none: a gateway, or a server from its store.
+pub fn may_have_happened(error: &kube::Error) -> bool {
+    match error {
+        kube::Error::Api(status) => matches!(status.code, 502 | 504) || (status.code == 500 && status.message.contains("etcdserver:")),
+        _ => true,
+    }
+}
+
 /// A creation refused because the namespace is going away is no news (spec/jobs.md 4.8).
 pub fn namespace_terminating(error: &Error) -> bool {
     let Error::Api(status) = error else { return false };

@@ -22,6 +22,8 @@ pub const BETWEEN_LOSSES_IN_AN_OUTAGE: SignedDuration = SignedDuration::from_sec
 pub const LARGE: usize = 51;
 /// Hundredths of the nodes that are lost in an outage.
 pub const OUTAGE_PERCENT: usize = 55;
+/// By how much the clocks of servers may differ.
+const CLOCK_DIFFERENCE: SignedDuration = SignedDuration::from_secs(60);
 
 pub const NOT_READY: &str = "node.kubernetes.io/not-ready";
 pub const UNREACHABLE: &str = "node.kubernetes.io/unreachable";
@@ -173,6 +175,11 @@ fn moves(taint: &Taint) -> bool {
     taint.effect == NO_EXECUTE && [NOT_READY, UNREACHABLE].contains(&taint.key.as_str())
 }
 
+/// Whether the clock was set back since then. What counts from there would wait for hours.
+fn is_ahead(then: Timestamp, now: Timestamp) -> bool {
+    then.duration_since(now) > CLOCK_DIFFERENCE
+}
+
 /// The taints that the node's state asks for; those of others stay as they are.
 fn taints(node: &Node, state: State, budget: &mut Budget, now: Timestamp) -> Vec<Taint> {
     let mut taints = current(node);
@@ -184,9 +191,12 @@ fn taints(node: &Node, state: State, budget: &mut Budget, now: Timestamp) -> Vec
     let ours = |taint: &Taint| {
         [NOT_READY, UNREACHABLE].contains(&taint.key.as_str()) && [NO_SCHEDULE, NO_EXECUTE].contains(&taint.effect.as_str())
     };
+    let time = Some(Time(whole_seconds(now)));
+    for taint in taints.iter_mut().filter(|taint| ours(taint) && taint.time_added.as_ref().is_some_and(|added| is_ahead(added.0, now))) {
+        taint.time_added = time.clone();
+    }
     let given_up = taints.iter().find(|taint| moves(taint)).cloned();
     taints.retain(|taint| !ours(taint) || wanted == Some(taint.key.as_str()) && !(taint.effect == NO_EXECUTE && budget.outage));
-    let time = Some(Time(whole_seconds(now)));
     let closed = closed(node);
     let closes =
         |taint: &Taint| taint.effect == NO_SCHEDULE && (taint.key == CORDONED || PRESSURES.iter().any(|(_, key)| *key == taint.key));
@@ -254,7 +264,7 @@ fn evict(all: &[Arc<Pod>], standing: &[Taint], of_node: &[Taint], now: Timestamp
         return;
     }
     for pod in all.iter().filter(|pod| pods::active(pod)) {
-        match leaves(pod, standing, of_node) {
+        match leaves(pod, standing, of_node, now) {
             Some(at) if at <= now => plan.steps.push(Step::Evict(ObjectRef::of(&pod.metadata))),
             Some(at) => plan.again = Some(plan.again.map_or(at, |again| again.min(at))),
             None => {}
@@ -264,13 +274,14 @@ fn evict(all: &[Arc<Pod>], standing: &[Taint], of_node: &[Taint], now: Timestamp
 
 /// When the Pod has to leave: at once by a taint that it does not tolerate, else at the first end of its tolerations, which begin when both
 /// the taint and the Pod are there. None: never.
-fn leaves(pod: &Pod, standing: &[Taint], of_node: &[Taint]) -> Option<Timestamp> {
+fn leaves(pod: &Pod, standing: &[Taint], of_node: &[Taint], now: Timestamp) -> Option<Timestamp> {
     let tolerations = pod.spec.as_ref().and_then(|spec| spec.tolerations.as_deref()).unwrap_or_default();
     let covering = |taint: &Taint| tolerations.iter().find(|toleration| toleration::tolerates(toleration, taint));
     let added = |taint: &Taint| taint.time_added.as_ref().map_or(Timestamp::MIN, |time| time.0);
     let came = came(pod);
     let end = |taint: &Taint| {
-        let mut since = added(taint).max(came);
+        // No Pod comes to a node that is lost.
+        let mut since = if moves(taint) && is_ahead(came, now) { added(taint) } else { added(taint).max(came) };
         // The taint may have the time of the one that it has replaced. Under that no time ran for a Pod that tolerates it for ever.
         let other = Taint { key: if taint.key == NOT_READY { UNREACHABLE } else { NOT_READY }.into(), ..taint.clone() };
         if moves(taint) && covering(&other).is_some_and(|toleration| toleration.toleration_seconds.is_none()) {

@@ -104,6 +104,18 @@ fn tolerations_go_on_when_one_taint_takes_the_place_of_the_other() {
 }
 
 #[test]
+fn a_clock_that_is_set_back_keeps_no_pod_on_a_lost_node() {
+    let lost = |since| json!([taint("unreachable", "NoSchedule", since), taint("unreachable", "NoExecute", since)]);
+    let mut pod = pod("Running", json!([{"operator": "Exists", "tolerationSeconds": 300}]));
+    Arc::make_mut(&mut pod).metadata.creation_timestamp = Some(Time(at(9000)));
+    let plan = |since, now| reconcile(&[seen(node("n", "Unknown", lost(since)), 400, vec![pod.clone()]), other()], SILENCE, None, at(now));
+    let [Step::Taints { taints, .. }] = &plan(9500, 0).steps[..] else { panic!("the taints keep their time") };
+    assert_eq!(json!(taints), lost(0));
+    assert_eq!(plan(0, 299).again, Some(at(300)));
+    assert_eq!(texts(&plan(0, 300)), ["evict p"]);
+}
+
+#[test]
 fn time_under_a_taint_that_is_tolerated_for_ever_does_not_count() {
     let swapped = json!([taint("unreachable", "NoSchedule", 600), taint("unreachable", "NoExecute", 0)]);
     let tolerates =
@@ -257,7 +269,7 @@ proptest! {
             }
             for seen in &mut all {
                 let taints: Vec<Taint> = current(&seen.node).into_iter().filter(|taint| taint.effect == NO_EXECUTE).collect();
-                let leaving = !taints.is_empty() && leaves(&seen.pods[0], &taints, &taints).is_some_and(|at| at <= now);
+                let leaving = !taints.is_empty() && leaves(&seen.pods[0], &taints, &taints, now).is_some_and(|at| at <= now);
                 if leaving {
                     Arc::make_mut(&mut seen.pods[0]).metadata.deletion_timestamp = Some(Time(now));
                 }

@@ -159,10 +159,10 @@ impl Collector {
             None if object.deletion_timestamp.is_some() => self.kinds.blocker(&object).into_iter().collect(),
             None => self.kinds.dependents(&object),
         };
-        let mut owners = Vec::new();
+        let (mut owners, mut again) = (Vec::new(), Again::No);
         if object.deletion_timestamp.is_none() {
             for owner in object.owner_references.iter().flatten() {
-                let state = self.state(owner, object.namespace.as_deref()).await?;
+                let state = self.state(owner, object.namespace.as_deref(), &mut again).await?;
                 if state == OwnerState::Absent || object.namespace.is_none() {
                     self.tell_elsewhere(kind, &object, owner);
                 }
@@ -178,7 +178,7 @@ impl Collector {
             };
             writes::each(together.iter().map(act).collect()).await?;
         }
-        Ok(Again::No)
+        Ok(again)
     }
 
     fn api(&self, kind: usize, namespace: Option<&str>) -> Api<DynamicObject> {
@@ -218,7 +218,8 @@ impl Collector {
         found
     }
 
-    async fn state(&self, owner: &OwnerReference, namespace: Option<&str>) -> Result<OwnerState, kube::Error> {
+    /// `again` is set if nothing would tell when that changes.
+    async fn state(&self, owner: &OwnerReference, namespace: Option<&str>, again: &mut Again) -> Result<OwnerState, kube::Error> {
         let Some((kind, key)) = self.kinds.owner_key(owner, namespace) else { return Ok(OwnerState::Solid) };
         // No such owner is possible, and nobody can say that it is gone.
         if self.kinds.namespaced(kind) && namespace.is_none() {
@@ -229,7 +230,11 @@ impl Collector {
             None if self.absent.contains(&(kind, key.clone()), &owner.uid) => None,
             None => {
                 let namespace = namespace.filter(|_| self.kinds.namespaced(kind));
-                find(&self.api(kind, namespace), &owner.name).await?.map(|object| object.metadata)
+                let found = find(&self.api(kind, namespace), &owner.name).await?.map(|object| object.metadata);
+                if found.as_ref().is_some_and(|found| ownership::uid(found) == owner.uid) {
+                    *again = Again::After(limits::GC_UNSEEN_OWNER_PERIOD);
+                }
+                found
             }
         };
         Ok(match found {

@@ -7,6 +7,7 @@ use crate::{
     informers::Informers,
     job::applier_tests::api_server,
     registry,
+    work::Again,
     writes::{self, Done},
 };
 use axum::{Router, extract::Request, http::Method, response::Response};
@@ -68,6 +69,38 @@ fn counting(
     })
 }
 
+/// With its caches filled, and what keeps them so.
+async fn collector(client: &Client) -> (Collector, Tasks) {
+    let mut informers = Informers::new(client);
+    let collector = Collector {
+        client: client.clone(),
+        kinds: Arc::new(Kinds::new(&mut informers)),
+        absent: AbsentOwners::default(),
+        recorder: Recorder::new(client.clone(), COMPONENT, Arc::new(SystemClock)),
+        namespaces: informers.namespaces.cache.clone(),
+        listing: Mutex::default(),
+    };
+    let mut tasks = Tasks::default();
+    informers.run(&mut tasks);
+    collector.kinds.synced().await;
+    (collector, tasks)
+}
+
+/// An owner that comes and goes while its watch is down is in no list, so nothing wakes its dependents.
+#[tokio::test]
+async fn an_owner_that_the_cache_does_not_show_is_asked_for_again() {
+    let (router, _directory) = api_server().await;
+    let client = Client::new(router, "default");
+    let (collector, tasks) = collector(&client).await;
+    drop(tasks);
+    let owner = serde_json::from_value(json!({"metadata": {"name": "owner"}})).unwrap();
+    let owner: ConfigMap = Api::default_namespaced(client).create(&PostParams::default(), &owner).await.unwrap();
+    let reference = json!({"apiVersion": "v1", "kind": "ConfigMap", "name": "owner", "uid": owner.metadata.uid});
+    let mut again = Again::No;
+    collector.state(&serde_json::from_value(reference).unwrap(), Some("default"), &mut again).await.unwrap();
+    assert_ne!(again, Again::No);
+}
+
 /// Looking at everything in the namespace for each of them took more time than all the rest.
 #[tokio::test]
 async fn owners_that_are_let_go_together_share_one_look_at_the_namespace() {
@@ -87,18 +120,7 @@ async fn owners_that_are_let_go_together_share_one_look_at_the_namespace() {
         create(format!("owned-{number}"), json!([reference])).await;
         api.delete(&name, &DeleteParams::orphan()).await.unwrap();
     }
-    let mut informers = Informers::new(&client);
-    let collector = Collector {
-        client: client.clone(),
-        kinds: Arc::new(Kinds::new(&mut informers)),
-        absent: AbsentOwners::default(),
-        recorder: Recorder::new(client.clone(), COMPONENT, Arc::new(SystemClock)),
-        namespaces: informers.namespaces.cache.clone(),
-        listing: Mutex::default(),
-    };
-    let mut tasks = Tasks::default();
-    informers.run(&mut tasks);
-    collector.kinds.synced().await;
+    let (collector, _tasks) = collector(&client).await;
     let before = reads.load(Ordering::Relaxed);
     let kind = collector.kinds.index("v1", "ConfigMap").unwrap();
     try_join_all((0..OWNERS).map(|number| collector.sync((kind, format!("default/owner-{number}"))))).await.unwrap();

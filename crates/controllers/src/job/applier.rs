@@ -6,7 +6,7 @@
 use super::{memory::Memory, new_pods::NewPods, observe, refused};
 use crate::{
     metrics::Metrics,
-    writes::{self, Done, FIELD_MANAGER, each, namespace_terminating, said},
+    writes::{self, Done, FIELD_MANAGER, each, may_have_happened, namespace_terminating, said},
 };
 use futures::future::join_all;
 use k8s_openapi::api::{
@@ -314,14 +314,6 @@ impl Run<'_> {
             }
         }
         Ok(())
-    }
-}
-
-/// No answer has come, or that of somebody who got none: a gateway, or a server from its store.
-fn may_have_happened(error: &kube::Error) -> bool {
-    match error {
-        kube::Error::Api(status) => matches!(status.code, 502 | 504) || (status.code == 500 && status.message.contains("etcdserver:")),
-        _ => true,
     }
 }
 

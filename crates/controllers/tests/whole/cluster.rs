@@ -39,6 +39,7 @@ pub const SILENT_NODE: &str = "silent";
 
 pub struct Cluster {
     pub client: Client,
+    router: Router,
     /// What the controllers use; may be faulty.
     controllers_client: Client,
     controllers: JoinSet<()>,
@@ -72,11 +73,12 @@ impl Cluster {
         let admin = Identity::new("admin", &["system:masters"]);
         let router = server.in_process(admin);
         let client = Client::new(router.clone(), "default");
-        let controllers_client = faults.map_or_else(|| client.clone(), |every| Client::new(faulty(router, every), "default"));
+        let controllers_client = faults.map_or_else(|| client.clone(), |every| Client::new(faulty(router.clone(), every), "default"));
         let mut agents = JoinSet::new();
         agents.spawn(agent(client.clone()));
         let mut cluster = Cluster {
             client,
+            router,
             controllers_client,
             controllers: JoinSet::new(),
             metrics: Arc::default(),
@@ -98,6 +100,24 @@ impl Cluster {
         let options =
             piecework_controllers::Options { job_backoff_cap: Duration::ZERO, metrics: self.metrics.clone(), ..Default::default() };
         self.controllers.spawn(piecework_controllers::run(self.controllers_client.clone(), Arc::new(SystemClock), options));
+    }
+
+    /// From now on requests of the controllers for this path get 504, and have no effect yet. Out: each time that happens.
+    pub fn time_out(&mut self, path: &'static str) -> mpsc::UnboundedReceiver<()> {
+        let (router, (happened, heard)) = (self.router.clone(), mpsc::unbounded_channel());
+        let service = tower::service_fn(move |request: Request<kube::client::Body>| {
+            let (router, happened) = (router.clone(), happened.clone());
+            async move {
+                if request.uri().path() != path {
+                    return router.oneshot(request.map(axum::body::Body::new)).await;
+                }
+                let _ = happened.send(());
+                Ok(StatusCode::GATEWAY_TIMEOUT.into_response())
+            }
+        });
+        self.controllers_client = Client::new(service, "default");
+        self.restart_controllers();
+        heard
     }
 
     pub async fn with_node() -> Cluster {

@@ -46,6 +46,26 @@ async fn room_that_becomes_free_is_used() {
     assert_eq!(done.status.unwrap().succeeded, Some(5));
 }
 
+#[tokio::test]
+async fn a_binding_that_may_still_happen_keeps_its_room() {
+    let mut cluster = Cluster::with_node().await;
+    let mut timed_out = cluster.time_out("/api/v1/namespaces/default/pods/first/binding");
+    let class = json!({"metadata": {"name": "urgent"}, "value": 1000, "preemptionPolicy": "Never"});
+    let classes: Api<k8s_openapi::api::scheduling::v1::PriorityClass> = Api::all(cluster.client.clone());
+    classes.create(&PostParams::default(), &serde_json::from_value(class).unwrap()).await.unwrap();
+    let create = async |name: &str, class: Option<&str>| {
+        let containers = json!([{"name": "c", "image": "perl", "resources": {"requests": {"cpu": "8"}}}]);
+        let pod = json!({"metadata": {"name": name}, "spec": {"containers": containers, "priorityClassName": class}});
+        cluster.pods().create(&PostParams::default(), &serde_json::from_value(pod).unwrap()).await.unwrap();
+    };
+    create("first", None).await;
+    timed_out.recv().await;
+    create("second", Some("urgent")).await;
+    let is_bound = |pod: &Pod| pod.spec.as_ref().unwrap().node_name.is_some();
+    let decided = crate::cluster::object_when(&cluster.pods(), "second", |pod| is_bound(pod) || unscheduled(pod).is_some()).await;
+    assert!(!is_bound(&decided));
+}
+
 /// More wait in vain than the head of the queue, and than are told in one round.
 #[tokio::test]
 async fn pods_behind_a_crowd_get_their_turn() {
