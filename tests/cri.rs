@@ -306,11 +306,15 @@ spec:
     containerd.process = boot(directory.path());
     assert!(k.watch_until(&["nodes"], readiness, |message| message.ends_with("ready status")).is_some());
     server.kill();
+    // As of a Pod whose sandbox had just been removed.
+    let left = data.join("runtime/cri/gone");
+    fs::create_dir_all(left.join("etc")).unwrap();
     let mut server = Server::start_in(&data, &[&runtime]);
     let k = Kubectl::new(&newest_kubectl(), &server, "after");
     let stays = ["-n", "cri", "pod", "stays"];
     k.ok(&["-n", "cri", "wait", "--for=condition=ready", "pod/stays", "--timeout=60s"]);
     assert_eq!(k.ok(&["-n", "cri", "exec", "stays", "--", "ls", "/up"]), "/up\n");
+    assert!(!left.exists());
     let after = object(&k, &stays);
     assert_eq!(before["status"]["containerStatuses"][0]["containerID"], after["status"]["containerStatuses"][0]["containerID"]);
     assert_eq!(after["status"]["containerStatuses"][0]["restartCount"], 0);

@@ -56,6 +56,8 @@ async fn plugins_give_addresses_and_services_are_reached() {
             "ipam": {{"type": "host-local", "dataDir": "{}", "ranges": [[{{"subnet": "10.254.94.0/24"}}]]}}}}, {{"type": "tuning"}}]}}"#,
         leases.display()
     );
+    fs::write(configurations.join("10-test.conflist"), configuration.replace("tuning", "mistyped")).unwrap();
+    assert!(node.runtime.create_sandbox(&sandbox("a", true)).await.unwrap_err().to_string().contains("no CNI plugin \"mistyped\""));
     fs::write(configurations.join("10-test.conflist"), configuration).unwrap();
 
     let mut addresses = Vec::new();

@@ -145,3 +145,31 @@ async fn containers_outlive_an_agent_that_is_killed() {
     let pods: Vec<String> = (0..count).step_by(4).map(pod).collect();
     node.finish(&pods.iter().map(String::as_str).collect::<Vec<_>>()).await;
 }
+
+/// More than may await clearing are in line for the only thread before the one who clears.
+#[test]
+fn many_removals_at_once_leave_a_thread_for_clearing() {
+    needs_root!();
+    tokio::runtime::Builder::new_current_thread().max_blocking_threads(1).enable_all().build().unwrap().block_on(async {
+        let (node, ids) = (Node::new("crowd"), Vec::from_iter((0..260).map(|number| format!("p{number}"))));
+        for id in &ids {
+            node.sandbox(id, false).await;
+        }
+        let (free, busy) = std::sync::mpsc::channel::<()>();
+        tokio::task::spawn_blocking(move || busy.recv());
+        let (mut removals, (begins, mut begun)) = (tokio::task::JoinSet::new(), tokio::sync::mpsc::unbounded_channel());
+        for id in ids.clone() {
+            let (runtime, begins) = (node.runtime.clone(), begins.clone());
+            removals.spawn(async move {
+                begins.send(()).unwrap();
+                runtime.remove_sandbox(&id).await.unwrap();
+            });
+        }
+        for _ in &ids {
+            begun.recv().await;
+        }
+        drop(free);
+        removals.join_all().await;
+        node.finish(&[]).await;
+    });
+}

@@ -135,6 +135,53 @@ async fn a_killed_shim_is_a_lost_container() {
     node.finish(&["p"]).await;
 }
 
+/// A process in a frozen cgroup of version 1 outlives SIGKILL, as one does that waits for a filesystem.
+#[tokio::test]
+async fn a_container_without_a_shim_that_cannot_be_killed_hides_no_other() {
+    needs_root!();
+    let freezer = PathBuf::from(format!("/sys/fs/cgroup/freezer/unkillable-{}", std::process::id()));
+    if fs::create_dir(&freezer).is_err() {
+        eprintln!("skipped: this machine has no freezer of cgroup v1");
+        return;
+    }
+    let root = prepare("unkillable");
+    let (node, spec) = (reopen(&root).await, long(&root));
+    node.sandbox("p", false).await;
+    let running = node.runtime.start_container(&spec).await.unwrap();
+    let directory = root.join("runtime/live/sandboxes/p/containers").join(&spec.id);
+    let init = records::read::<records::Running>(&directory.join(records::RUNNING)).unwrap().unwrap().init;
+    let Some(records::Claim::Shim(shim)) = records::read(&directory.join(records::SHIM)).unwrap() else { panic!("no shim") };
+    fs::write(freezer.join("cgroup.procs"), init.pid.to_string()).unwrap();
+    fs::write(freezer.join("freezer.state"), "FROZEN").unwrap();
+    while fs::read_to_string(freezer.join("freezer.state")).unwrap().trim() != "FROZEN" {}
+    let handle = shim.open().unwrap().unwrap();
+    shim.signal(libc::SIGKILL).unwrap();
+    piecework_runtime::linux::process::ended(handle).await.unwrap();
+    let list = node.runtime.list().await;
+    fs::write(freezer.join("freezer.state"), "THAWED").unwrap();
+    assert!(node.runtime.wait_container(&spec.id).await.unwrap().lost);
+    fs::remove_dir(&freezer).unwrap();
+    assert_eq!(list.unwrap()[0].containers[&spec.id], running);
+    node.finish(&["p"]).await;
+}
+
+#[tokio::test]
+async fn the_holder_of_a_process_namespace_is_replaced_at_no_cost_of_an_attempt() {
+    needs_root!();
+    let node = Node::new("holder");
+    let shared = piecework_runtime::SandboxSpec { share_processes: true, ..sandbox("p", false) };
+    node.runtime.create_sandbox(&shared).await.unwrap();
+    let holder: ProcessIdentity = records::read(&node.root.join("runtime/live/sandboxes/p").join(records::PROCESSES)).unwrap().unwrap();
+    let handle = holder.open().unwrap().unwrap();
+    holder.signal(libc::SIGKILL).unwrap();
+    piecework_runtime::linux::process::ended(handle).await.unwrap();
+    let spec = node.container("p", "c", &["true"]);
+    assert!(matches!(node.runtime.start_container(&spec).await, Err(Error::NotFound(what)) if what == "p"));
+    node.runtime.create_sandbox(&shared).await.unwrap();
+    assert_eq!(node.run(&spec).await.0.exit_code, 0);
+    node.finish(&["p"]).await;
+}
+
 #[tokio::test]
 async fn a_container_ends_with_its_shim_although_there_is_no_agent() {
     needs_root!();
@@ -460,12 +507,16 @@ async fn a_full_or_read_only_disk_fails_no_container_that_has_not_run() {
     needs_root!();
     let node = Node::new("full");
     node.sandbox("p", true).await;
-    let (intents, spec) = (node.root.join("runtime/intents"), node.container("p", "c", &["true"]));
-    for flags in [MsFlags::empty(), MsFlags::MS_RDONLY] {
-        mount(Some("tmpfs"), &intents, Some("tmpfs"), flags, Some("nr_inodes=1")).unwrap();
-        let refused = node.runtime.start_container(&spec).await;
-        umount(&intents).unwrap();
-        assert!(matches!(refused, Err(Error::Io { .. })), "{flags:?}: {refused:?}");
+    let mut spec = node.container("p", "c", &["true"]);
+    // It gets no root that was prepared.
+    spec.security.privileged = true;
+    for place in ["logs", "runtime/roots", "runtime/intents"].map(|place| node.root.join(place)) {
+        for flags in [MsFlags::empty(), MsFlags::MS_RDONLY] {
+            mount(Some("tmpfs"), &place, Some("tmpfs"), flags, Some("nr_inodes=1")).unwrap();
+            let refused = node.runtime.start_container(&spec).await;
+            umount(&place).unwrap();
+            assert!(matches!(refused, Err(Error::Io { .. })), "{place:?} {flags:?}: {refused:?}");
+        }
     }
     assert_eq!(node.run(&spec).await.0.exit_code, 0);
     node.finish(&["p"]).await;

@@ -23,7 +23,7 @@ use std::{
     collections::BTreeMap,
     net::Ipv4Addr,
     path::{Path, PathBuf},
-    sync::Arc,
+    sync::{Arc, Mutex},
     time::Duration,
 };
 
@@ -37,7 +37,7 @@ use crate::{
     SandboxUsage, clock,
     error::Context as _,
     forwarding::{AddressRange, Forwarding, PodNetwork},
-    linux::{blocking, cgroup::Layout, cgroup_tree, dial, directories::Directories, network::Network, usage},
+    linux::{blocking, cgroup::Layout, cgroup_tree, containers::names, dial, directories::Directories, network::Network, usage},
 };
 
 /// Longest the polite signal is waited for by the runtime itself, in seconds: the node agent decides when SIGKILL is due.
@@ -52,6 +52,8 @@ pub struct CriRuntime {
     layout: Layout,
     /// By which Pods reach Services, beside the runtime's own.
     network: Arc<Network>,
+    /// On that network, by Pod. Not every one has a sandbox that tells: the runtime may have died while it made or removed that.
+    addresses: Mutex<BTreeMap<String, Ipv4Addr>>,
     /// Label of everything that belongs to this data directory.
     root: String,
     version: String,
@@ -75,14 +77,22 @@ impl CriRuntime {
         let states = relist::start(client.clone(), root.clone());
         let version = format!("{}://{}", version.runtime_name, version.runtime_version);
         let known = sandboxes(&client, &root, None).await?;
-        let (used, its_directories) = (services::addresses(&known), directories.clone());
+        let addresses = services::addresses(&known);
+        let (used, its_directories) = (addresses.values().copied().collect(), directories.clone());
         let network = blocking(move || {
             let network = Network::new(its_directories, used)?;
             network.collect_leaks([])?;
             Ok(network)
         });
         let network = Arc::new(network.await?);
-        Ok(Arc::new(CriRuntime { client, layout: cgroup_tree::detect()?, directories, network, root, version, states }))
+        let addresses = Mutex::new(addresses);
+        let runtime = CriRuntime { client, layout: cgroup_tree::detect()?, directories, network, addresses, root, version, states };
+        for uid in names(&runtime.all_files())?.iter().filter(|uid| !known.iter().any(|sandbox| uid_of(sandbox) == *uid)) {
+            if let Err(error) = runtime.remove_surroundings(uid).await {
+                tracing::warn!(uid, %error, "what an earlier crash left of a Pod stays until the next start");
+            }
+        }
+        Ok(Arc::new(runtime))
     }
 
     /// Removes the way to Services if no Pod is left. Call it when the server ends.
@@ -91,8 +101,26 @@ impl CriRuntime {
         blocking(move || network.remove()).await
     }
 
+    /// Has a directory for each Pod of which anything may be on this machine.
+    fn all_files(&self) -> PathBuf {
+        self.directories.root().join("cri")
+    }
+
     fn files(&self, sandbox: &str) -> Result<Files, Error> {
-        Ok(Files(self.directories.root().join("cri").join(crate::linux::directories::checked(sandbox)?)))
+        Ok(Files(self.all_files().join(crate::linux::directories::checked(sandbox)?)))
+    }
+
+    /// What a Pod has beside its sandboxes, which are gone.
+    async fn remove_surroundings(&self, uid: &str) -> Result<(), Error> {
+        self.release(uid).await;
+        let (files, layout, cgroup) = (self.files(uid)?, self.layout.clone(), self.directories.cgroup_sandbox(uid));
+        blocking(move || {
+            cgroup_tree::kill(&layout, &cgroup)?;
+            cgroup_tree::remove(&layout, &cgroup)?;
+            cgroups::remove_empty(&cgroup);
+            files.remove()
+        })
+        .await
     }
 
     async fn sandboxes(&self, uid: Option<&str>) -> Result<Vec<wire::Sandbox>, Error> {
@@ -113,7 +141,6 @@ impl CriRuntime {
                 Err(error) => return Err(error),
             }
         }
-        self.release(services::address(&sandbox.annotations)).await;
         Ok(())
     }
 
@@ -171,14 +198,16 @@ impl CriRuntime {
     async fn sandbox_of(&self, sandbox: &wire::Sandbox) -> Result<SandboxStatus, Error> {
         let status = self.sandbox_status(&sandbox.id).await?;
         let ip = status.network.map(|network| network.ip).filter(|ip| !ip.is_empty());
-        let id = sandbox.metadata.as_ref().map(|metadata| metadata.uid.clone()).unwrap_or_default();
+        let id = uid_of(sandbox).to_owned();
         Ok(SandboxStatus { id, ip, created_at: time(status.created_at).unwrap_or_else(clock::now), containers: BTreeMap::new() })
     }
 
     async fn make_sandbox(&self, spec: &SandboxSpec) -> Result<wire::Sandbox, Error> {
         let (layout, cgroup, resources) = (self.layout.clone(), self.directories.cgroup_sandbox(&spec.id), spec.resources.clone());
-        let made = cgroup.clone();
+        let (made, Files(directory)) = (cgroup.clone(), self.files(&spec.id)?);
         blocking(move || {
+            // First: by it a later agent finds the rest.
+            std::fs::create_dir_all(&directory).context(|| format!("make {}", directory.display()))?;
             cgroup_tree::create_for(&layout, &made, |_| true)?;
             cgroup_tree::limit_sandbox(&layout, &made, &resources)
         })
@@ -187,17 +216,8 @@ impl CriRuntime {
         let address = self.reserve(spec).await?;
         config.annotations.extend(address.map(|address| (services::ADDRESS.to_owned(), address.to_string())));
         let (metadata, annotations) = (config.metadata.clone(), config.annotations.clone());
-        match self.client.runtime::<_, wire::SandboxId>("RunPodSandbox", wire::RunSandboxRequest { config: Some(config) }).await {
-            Ok(started) => Ok(wire::Sandbox { id: started.pod_sandbox_id, metadata, state: wire::SANDBOX_READY, annotations }),
-            Err(error) => {
-                // The runtime may have kept what it said that it did not make: then it goes, with its address, when it is made anew or
-                // removed.
-                if self.sandboxes(Some(&spec.id)).await.is_ok_and(|left| left.is_empty()) {
-                    self.release(address).await;
-                }
-                Err(error)
-            }
-        }
+        let started: wire::SandboxId = self.client.runtime("RunPodSandbox", wire::RunSandboxRequest { config: Some(config) }).await?;
+        Ok(wire::Sandbox { id: started.pod_sandbox_id, metadata, state: wire::SANDBOX_READY, annotations })
     }
 
     /// Of a container that is restarted for ever the machine would fill: as with the kubelet, one ended run is kept.
@@ -255,8 +275,13 @@ async fn sandboxes(client: &Client, root: &str, uid: Option<&str>) -> Result<Vec
     let label_selector = [(config::ROOT.to_owned(), root.to_owned())].into();
     let request = wire::ListSandboxesRequest { filter: Some(wire::SandboxFilter { label_selector }) };
     let mut all: Vec<wire::Sandbox> = client.runtime::<_, wire::ListSandboxesResponse>("ListPodSandbox", request).await?.items;
-    all.retain(|sandbox| uid.is_none() || sandbox.metadata.as_ref().map(|metadata| metadata.uid.as_str()) == uid);
+    all.retain(|sandbox| uid.is_none_or(|uid| uid_of(sandbox) == uid));
     Ok(all)
+}
+
+/// Of its Pod.
+fn uid_of(sandbox: &wire::Sandbox) -> &str {
+    sandbox.metadata.as_ref().map_or("", |metadata| &metadata.uid)
 }
 
 /// What was listed a moment ago may have been removed since.
@@ -337,14 +362,7 @@ impl Runtime for CriRuntime {
         for sandbox in self.sandboxes(Some(id)).await? {
             self.remove_one(&sandbox).await?;
         }
-        let (files, layout, cgroup) = (self.files(id)?, self.layout.clone(), self.directories.cgroup_sandbox(id));
-        blocking(move || {
-            cgroup_tree::kill(&layout, &cgroup)?;
-            cgroup_tree::remove(&layout, &cgroup)?;
-            cgroups::remove_empty(&cgroup);
-            files.remove()
-        })
-        .await
+        self.remove_surroundings(id).await
     }
 
     async fn start_container(&self, spec: &ContainerSpec) -> Result<ContainerStatus, Error> {

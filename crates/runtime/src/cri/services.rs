@@ -4,12 +4,19 @@
 //! In: a sandbox that is ready. Out: an interface in it, with an address that the sandbox's annotation remembers. Never: a change to the
 //! runtime's own network.
 
-use std::{collections::BTreeSet, fs::File, net::Ipv4Addr, os::fd::AsFd, path::PathBuf, sync::Arc};
+use std::{
+    collections::BTreeMap,
+    fs::File,
+    net::Ipv4Addr,
+    os::fd::AsFd,
+    path::PathBuf,
+    sync::{Arc, PoisonError},
+};
 
 use nix::sched::{CloneFlags, setns};
 use serde_json::Value;
 
-use super::{CriRuntime, blocking, wire};
+use super::{CriRuntime, blocking, uid_of, wire};
 use crate::{
     Error, SandboxSpec,
     error::Context as _,
@@ -19,24 +26,27 @@ use crate::{
 /// The address of a sandbox's second interface.
 pub const ADDRESS: &str = "piecework.dev/services-address";
 
-/// Those in use.
-pub fn addresses(sandboxes: &[wire::Sandbox]) -> BTreeSet<Ipv4Addr> {
-    sandboxes.iter().filter_map(|sandbox| address(&sandbox.annotations)).collect()
+/// Those in use, by Pod.
+pub fn addresses(sandboxes: &[wire::Sandbox]) -> BTreeMap<String, Ipv4Addr> {
+    sandboxes.iter().filter_map(|sandbox| Some((uid_of(sandbox).to_owned(), address(&sandbox.annotations)?))).collect()
 }
 
 /// The address that a sandbox was given, if any.
-pub fn address(annotations: &wire::Pairs) -> Option<Ipv4Addr> {
+fn address(annotations: &wire::Pairs) -> Option<Ipv4Addr> {
     annotations.get(ADDRESS)?.parse().ok()
 }
 
 impl CriRuntime {
-    /// An address for a new sandbox, unless it uses the machine's network or nobody asked for Services.
+    /// An address for a Pod that has no sandbox, unless it uses the machine's network or nobody asked for Services.
     pub(super) async fn reserve(&self, spec: &SandboxSpec) -> Result<Option<Ipv4Addr>, Error> {
         if !spec.own_network {
             return Ok(None);
         }
+        self.release(&spec.id).await;
         let network = Arc::clone(&self.network);
-        blocking(move || network.leads_to_services().then(|| network.reserve(None)).transpose()).await
+        let address = blocking(move || network.leads_to_services().then(|| network.reserve(None)).transpose()).await?;
+        self.addresses.lock().unwrap_or_else(PoisonError::into_inner).extend(address.map(|address| (spec.id.clone(), address)));
+        Ok(address)
     }
 
     async fn verbose(&self, sandbox: &str) -> Result<wire::SandboxStatusResponse, Error> {
@@ -72,8 +82,9 @@ impl CriRuntime {
         .await
     }
 
-    /// The sandbox is gone, and its interface with it.
-    pub(super) async fn release(&self, address: Option<Ipv4Addr>) {
+    /// The Pod's sandboxes are gone, and their interfaces with them.
+    pub(super) async fn release(&self, uid: &str) {
+        let address = self.addresses.lock().unwrap_or_else(PoisonError::into_inner).remove(uid);
         let (Some(address), network) = (address, Arc::clone(&self.network)) else { return };
         // Cannot fail but by a panic, which leaves at worst an address reserved.
         let _ = blocking(move || {

@@ -7,7 +7,7 @@ use std::{
     collections::{BTreeSet, VecDeque},
     fs::{self, File},
     io,
-    os::fd::AsFd,
+    os::fd::{AsFd, OwnedFd},
     path::{Path, PathBuf},
     sync::LazyLock,
 };
@@ -264,26 +264,32 @@ pub fn oom_kills(layout: &Layout, path: &str) -> u64 {
 /// Kills everything in the cgroup and below, and returns when it is gone.
 pub fn kill(layout: &Layout, path: &str) -> Result<(), Error> {
     for _ in 0..KILL_ROUNDS {
-        let mut pids = BTreeSet::new();
-        for directory in layout.directories(path) {
-            collect_processes(&directory, &mut pids);
-        }
-        if pids.is_empty() {
-            return Ok(());
-        }
-        let mut handles = VecDeque::new();
-        for handle in pids.into_iter().filter_map(|pid| process::pidfd_open(pid).ok()) {
-            process::send_signal(handle.as_fd(), libc::SIGKILL).context(|| format!("kill processes of cgroup {path}"))?;
-            if handles.len() == KILLED_PROCESSES_AWAITED {
-                handles.pop_front();
-            }
-            handles.push_back(handle);
-        }
+        let Some(handles) = begin_to_kill(layout, path)? else { return Ok(()) };
         for handle in &handles {
             process::wait_ended(handle.as_fd(), KILLED_PROCESS_WAIT_MS).context(|| format!("wait for processes of cgroup {path}"))?;
         }
     }
     Err(Error::Failed(format!("processes of cgroup {path} cannot be killed")))
+}
+
+/// SIGKILL for every process in the cgroup and below. Out: pidfds of the last ones; `None`: there was none.
+pub fn begin_to_kill(layout: &Layout, path: &str) -> Result<Option<VecDeque<OwnedFd>>, Error> {
+    let mut pids = BTreeSet::new();
+    for directory in layout.directories(path) {
+        collect_processes(&directory, &mut pids);
+    }
+    if pids.is_empty() {
+        return Ok(None);
+    }
+    let mut handles = VecDeque::new();
+    for handle in pids.into_iter().filter_map(|pid| process::pidfd_open(pid).ok()) {
+        process::send_signal(handle.as_fd(), libc::SIGKILL).context(|| format!("kill processes of cgroup {path}"))?;
+        if handles.len() == KILLED_PROCESSES_AWAITED {
+            handles.pop_front();
+        }
+        handles.push_back(handle);
+    }
+    Ok(Some(handles))
 }
 
 fn collect_processes(directory: &Path, pids: &mut BTreeSet<i32>) {

@@ -22,20 +22,21 @@ use super::{
     namespaces::Pins,
     process, propagation,
     records::{self, Intent, SandboxRecord},
+    roots,
     sandbox::{self, Machine},
     shared_memory,
 };
 use piecework_removal::remove_tree;
 use tokio::time::{Instant, timeout, timeout_at};
 
-use crate::{ContainerSpec, ContainerState, ContainerStatus, Error, Exit, SandboxStatus, error::Context as _};
+use crate::{ContainerSpec, ContainerState, ContainerStatus, Error, Exit, SandboxStatus, error::Context as _, shim::log};
 
 /// How long a shim may take until its container runs or has failed to. After that it is killed and the container counts as lost.
 const START_TIMEOUT: Duration = Duration::from_secs(120);
 /// How long a look at containers waits for all that are being started, by an earlier process as a rule.
 const STARTING_PATIENCE: Duration = Duration::from_secs(5);
-/// How long the removal of a sandbox waits for a container that it has killed; then it fails, and may be tried again.
-const KILLED_CONTAINER_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long it waits beyond that for each one that has lost its shim and is killed.
+const ORPHAN_PATIENCE: Duration = Duration::from_millis(100);
 
 /// The start error of a container whose shim ended before it could do anything.
 const SHIM_VANISHED: &str = "the shim ended before it started the container: see spawner.log in the runtime's directory";
@@ -143,7 +144,14 @@ impl Shared {
         propagation::check(&spec.mounts)?;
         self.network.spares.serve(&sandbox.spec, spec);
         let processes = match &spec.sees_processes_of {
-            _ if sandbox.spec.share_processes => sandbox::process_holder(&sandbox_directory)?,
+            _ if sandbox.spec.share_processes => {
+                let holder = sandbox::process_holder(&sandbox_directory)?;
+                if holder.is_none() && !sandbox.spec.host_pid {
+                    // The caller has the sandbox repaired then, and no attempt is lost.
+                    return Err(Error::NotFound(spec.sandbox.clone()));
+                }
+                holder
+            }
             Some(other) => Some(self.place(other)?.first_process()?.ok_or_else(|| Error::NotFound(other.clone()))?),
             None => None,
         };
@@ -154,10 +162,15 @@ impl Shared {
             tracing::warn!(container = spec.id, %error, "what earlier runs of a container left stays until its Pod is gone");
         }
         spec.make_log_directory()?;
+        // A disk that refuses the shim would cost an attempt.
+        log::append_to(&spec.log_path).context(|| format!("make {}", spec.log_path.display()))?;
         fs::create_dir_all(&directory).context(|| format!("make {}", directory.display()))?;
         // Last, because it has to be given back if anything fails from here on.
         let prepared = self.roots.take(&self.directories, spec)?;
         let root = prepared.clone().unwrap_or_else(|| self.directories.roots().join(&spec.id));
+        if prepared.is_none() {
+            roots::make_own(&root).inspect_err(|_| roots::discard(&root))?;
+        }
         let intent = Intent {
             spec: spec.clone(),
             namespaces: Pins::of(&sandbox_directory, &sandbox.spec).paths(),
@@ -172,10 +185,8 @@ impl Shared {
             root,
         };
         if let Err(error) = records::write(&directory.join(records::CONTAINER), &intent, false) {
-            if let Some(root) = &prepared {
-                // Nobody has seen it.
-                self.roots.give_back(root, true);
-            }
+            // Nobody has seen it.
+            self.roots.give_back(&intent.root, true);
             return Err(error).context(|| "write container.json".into());
         }
         self.index().insert(spec.id.clone(), spec.sandbox.clone());
@@ -270,7 +281,9 @@ impl Shared {
             let Some(place) = Place::open(self.directories.container(&record.spec.id, &id)?)? else { continue };
             let Ok(over) = timeout_at(begun + STARTING_PATIENCE, place.start_is_over()).await else { continue };
             over?;
-            if let Some(state) = place.settle(&self.layout).await? {
+            // One without a shim that cannot be killed must not hide all the others.
+            let settled = timeout_at((begun + STARTING_PATIENCE).max(Instant::now() + ORPHAN_PATIENCE), place.settle(&self.layout)).await;
+            if let Some(state) = settled.unwrap_or_else(|_| place.running())? {
                 containers.insert(id, status_of(&place, state));
             }
         }
@@ -295,9 +308,7 @@ impl Shared {
         }
         // Without a thread: what waits for a filesystem that does not answer cannot be killed, and there may be hundreds.
         for (container, first_process) in dying {
-            let stuck = |_| Error::Failed(format!("container {container} was killed and does not end: does a filesystem not answer?"));
-            let ended = timeout(KILLED_CONTAINER_TIMEOUT, process::ended(first_process)).await.map_err(stuck)?;
-            ended.context(|| format!("wait for container {container}"))?;
+            launch::killed(&container, first_process).await?;
         }
         step(false).await.map(drop)
     }
@@ -306,6 +317,8 @@ impl Shared {
     fn remove_or_kill(self: &Arc<Self>, id: &str, first_kill: bool) -> Result<Vec<(String, OwnedFd)>, Error> {
         let directory = self.directories.sandbox(id)?;
         if !directory.exists() {
+            // A creation that failed may not have been able to give its address back.
+            cni::delete(&self.directories, id, Path::new(""))?;
             return Ok(Vec::new());
         }
         let (ended, others) = ended_and_others(&directory)?;
@@ -419,7 +432,7 @@ fn status_of(place: &Place, state: ContainerState) -> ContainerStatus {
 }
 
 /// Names of the directories in a directory, sorted; none if it does not exist.
-pub(super) fn names(directory: &Path) -> Result<Vec<String>, Error> {
+pub(crate) fn names(directory: &Path) -> Result<Vec<String>, Error> {
     // All or an error: a container whose intent is overlooked would run again.
     let entries = match fs::read_dir(directory).and_then(Iterator::collect::<std::io::Result<Vec<_>>>) {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(Vec::new()),

@@ -10,6 +10,7 @@ use std::{
     },
     path::{Path, PathBuf},
     sync::Weak,
+    time::Duration,
 };
 
 use tokio::io::AsyncReadExt;
@@ -28,6 +29,10 @@ use crate::{ContainerState, Error, Exit, clock, error::Context as _};
 
 /// How long a shim may take to record the exit of a container that was killed, in milliseconds, before it is killed too.
 const SHIM_WIND_UP_MS: u16 = 10_000;
+/// Between two looks at a container that is being started, where its directory cannot be watched.
+const UNWATCHED_PAUSE: Duration = Duration::from_millis(100);
+/// How long a container that was killed is waited for; then the call fails, and may be tried again.
+const KILLED_CONTAINER_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Wakes up when a shim that this process started has written a record; closed when the shim has nothing more to report.
 pub type Reports = tokio::sync::watch::Receiver<()>;
@@ -135,11 +140,27 @@ impl Place {
                 Seen::Starting(shim) => self.news(&shim).await?,
                 Seen::Unclaimed => return Ok(None),
                 Seen::Orphaned => {
+                    self.kill_all(layout).await?;
                     let (layout, intent, directory) = (layout.clone(), self.intent.clone(), self.directory.clone());
                     return super::blocking(move || lose(&directory, &intent, &layout)).await.map(ContainerState::Exited).map(Some);
                 }
             }
         }
+    }
+
+    /// Waits without a thread: what hangs on a filesystem that does not answer cannot be killed, and there may be hundreds.
+    async fn kill_all(&self, layout: &Layout) -> Result<(), Error> {
+        let (layout, cgroup) = (layout.clone(), self.intent.cgroup.clone());
+        let dying = super::blocking(move || cgroup_tree::begin_to_kill(&layout, &cgroup)).await?;
+        for process in dying.into_iter().flatten() {
+            killed(&self.intent.spec.id, process).await?;
+        }
+        Ok(())
+    }
+
+    /// As it was last recorded to run, if it was.
+    pub fn running(&self) -> Result<Option<ContainerState>, Error> {
+        Ok(read::<Running>(&self.directory, records::RUNNING)?.map(|running| ContainerState::Running { started_at: running.started_at }))
     }
 
     /// Resolves when the container has ended and its record is durable. Without reports (another process started the shim) that is
@@ -168,7 +189,11 @@ impl Place {
     /// 10-20 ms.
     async fn news(&self, shim: &ProcessIdentity) -> Result<(), Error> {
         let new_files = libc::IN_MOVED_TO | libc::IN_CREATE;
-        let watch = DirectoryWatch::new(&self.directory, new_files).context(|| format!("watch {}", self.directory.display()))?;
+        let Ok(watch) = DirectoryWatch::new(&self.directory, new_files) else {
+            // Those who follow logs may have all that the kernel gives a user.
+            tokio::time::sleep(UNWATCHED_PAUSE).await;
+            return Ok(());
+        };
         if !matches!(self.look()?, Seen::Starting(_)) {
             return Ok(());
         }
@@ -245,6 +270,13 @@ impl Place {
     }
 }
 
+/// Returns when a process of this container has ended that got SIGKILL.
+pub async fn killed(container: &str, process: OwnedFd) -> Result<(), Error> {
+    let stuck = |_| Error::Failed(format!("container {container} was killed and does not end: does a filesystem not answer?"));
+    let ended = tokio::time::timeout(KILLED_CONTAINER_TIMEOUT, process::ended(process)).await.map_err(stuck)?;
+    ended.context(|| format!("wait for container {container}"))
+}
+
 /// The exit of the container of this directory. Once it is recorded no process is left but the shim.
 pub fn recorded_exit(directory: &Path) -> Result<Option<Exit>, Error> {
     read(directory, records::EXIT)
@@ -307,10 +339,7 @@ async fn next(reports: &mut Option<Reports>) -> bool {
 
 /// A pidfd exists as long as the process is not reaped; a zombie shim will not write anything any more.
 fn alive_now(shim: &ProcessIdentity) -> Result<bool, Error> {
-    match shim.open().context(|| "look for the shim".into())? {
-        Some(handle) => Ok(!process::wait_ended(handle.as_fd(), 0).context(|| "look for the shim".into())?),
-        None => Ok(false),
-    }
+    shim.is_alive().context(|| "look for the shim".into())
 }
 
 fn read<T: serde::de::DeserializeOwned>(directory: &Path, name: &str) -> Result<Option<T>, Error> {

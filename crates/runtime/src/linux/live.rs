@@ -29,8 +29,13 @@ static COMING_AND_GOING: Mutex<()> = Mutex::new(());
 /// learn that it is lost.
 pub fn open(directories: &Directories, intents: &IntentFiles) -> Result<(), Error> {
     let _alone = COMING_AND_GOING.lock().unwrap_or_else(PoisonError::into_inner);
+    let is_new = !directories.intents().exists();
     for directory in [directories.live(), directories.intents(), directories.roots()] {
         fs::create_dir_all(&directory).context(|| format!("make {}", directory.display()))?;
+    }
+    // An intent is no more durable than the names on the way to it.
+    for directory in directories.intents().ancestors().take(if is_new { 2 } else { 0 }) {
+        records::sync_directory(directory).context(|| format!("make {} durable", directory.display()))?;
     }
     for intent in intents.adopt()? {
         mount_once(directories)?;

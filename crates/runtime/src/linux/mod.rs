@@ -11,7 +11,7 @@ pub mod cgroup_tree;
 mod cgroup_unified;
 pub mod checksummed;
 pub mod cni;
-mod containers;
+pub(crate) mod containers;
 pub(crate) mod device_filter;
 pub(crate) mod dial;
 pub mod directories;

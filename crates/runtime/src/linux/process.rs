@@ -48,6 +48,11 @@ impl ProcessIdentity {
         }
     }
 
+    /// Not one that has ended and is not reaped yet.
+    pub fn is_alive(&self) -> io::Result<bool> {
+        self.open()?.map_or(Ok(false), |handle| Ok(!wait_ended(handle.as_fd(), 0)?))
+    }
+
     /// Sends a signal; false if the process has ended.
     pub fn signal(&self, signal: i32) -> io::Result<bool> {
         match self.open()? {

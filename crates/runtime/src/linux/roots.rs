@@ -45,7 +45,8 @@ const MAX_OPTIONS_BYTES: usize = 3500;
 pub const MOUNTED: &str = "mounted";
 /// Inside: what the container writes.
 pub const UPPER: &str = "upper";
-const WORK: &str = "work";
+/// Inside: what the overlay needs beside that.
+pub const WORK: &str = "work";
 /// Inside, while the overlay is mounted.
 const SHOWN: &str = "shown";
 /// What an overlay may have in its upper directory when it is new; there are only directories for mounts.
@@ -207,6 +208,22 @@ impl Roots {
             discard(&root.directory);
         }
     }
+}
+
+/// The directories of a root whose overlay the shim makes. Idempotent.
+pub fn make_own(root: &Path) -> Result<(), Error> {
+    fs::create_dir_all(root).context(|| format!("make {}", root.display()))?;
+    for (name, mode) in [(UPPER, 0o755), (WORK, 0o700)] {
+        let path = root.join(name);
+        let step = || format!("make {}", path.display());
+        match fs::create_dir(&path) {
+            Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(error).context(step),
+            _ => {}
+        }
+        // The upper directory is the root directory that the container sees.
+        fs::set_permissions(&path, fs::Permissions::from_mode(mode)).context(step)?;
+    }
+    Ok(())
 }
 
 /// Whether this layer is the machine's own root filesystem. Its files change, and an overlay that is mounted remembers what it found where.

@@ -57,9 +57,12 @@ pub fn record(directory: &Path) -> Result<Option<SandboxRecord>, Error> {
     records::read(&directory.join(records::SANDBOX)).context(|| format!("read sandbox {}", directory.display()))
 }
 
-/// Who holds the process namespace that the sandbox's containers share; `None` if nobody does or did.
+/// Who holds the process namespace that the sandbox's containers share; `None` if nobody does.
 pub fn process_holder(directory: &Path) -> Result<Option<ProcessIdentity>, Error> {
-    records::read(&directory.join(records::PROCESSES)).context(|| format!("read {} of {}", records::PROCESSES, directory.display()))
+    let step = || format!("look for the holder of the process namespace of {}", directory.display());
+    let holder: Option<ProcessIdentity> = records::read(&directory.join(records::PROCESSES)).context(step)?;
+    let Some(holder) = holder else { return Ok(None) };
+    Ok(holder.is_alive().context(step)?.then_some(holder))
 }
 
 /// Is all there that the containers join? Not after a reboot.
@@ -70,8 +73,7 @@ fn complete(directory: &Path, pins: &Pins, spec: &SandboxSpec) -> Result<bool, E
     if !spec.share_processes || spec.host_pid {
         return Ok(true);
     }
-    let holder = process_holder(directory)?;
-    Ok(holder.map(|holder| holder.open()).transpose().context(|| "look for the holder of a process namespace".into())?.flatten().is_some())
+    Ok(process_holder(directory)?.is_some())
 }
 
 /// Makes the sandbox, or repairs it when its namespaces are gone (reboot). Idempotent.

@@ -23,7 +23,7 @@ use super::{
 };
 use crate::{Error, error::Context as _};
 
-/// Removed sandboxes that may await clearing; a removal beyond that waits for one to be cleared.
+/// Removed sandboxes that may await clearing; a removal beyond that waits for one that is being cleared.
 const MAX_WAITING: usize = 256;
 /// Until a clearing that failed is tried again; twice as long each time.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
@@ -55,6 +55,7 @@ struct State {
     put_off: Vec<Remains>,
     /// What the worker is at.
     current: Option<String>,
+    /// There is one, though it may still wait for a thread.
     worker: bool,
 }
 
@@ -79,7 +80,8 @@ impl Shared {
     /// Moves a sandbox without processes aside, to be cleared away later. Blocks only when the queue is full.
     pub(super) fn throw_away(self: &Arc<Self>, id: &str, directory: &Path, address: Option<Ipv4Addr>) -> Result<(), Error> {
         let aside = move_aside(&self.directories.trash(), id, directory)?;
-        let state = self.trash.wait_while(|state| state.worker && state.waiting.len() >= MAX_WAITING);
+        // Not for a worker that has no thread yet: those who wait here may have them all.
+        let state = self.trash.wait_while(|state| state.current.is_some() && state.waiting.len() >= MAX_WAITING);
         self.enqueue(state, Remains { id: id.to_owned(), directory: aside, address, id_in_use: false, retries: 0 });
         Ok(())
     }

@@ -6,7 +6,7 @@ use std::{
     ffi::CString,
     io,
     os::{
-        fd::{AsRawFd, FromRawFd, OwnedFd},
+        fd::{AsRawFd, FromRawFd, OwnedFd, RawFd},
         unix::ffi::OsStrExt,
     },
     path::Path,
@@ -18,7 +18,26 @@ use tokio::io::{Interest, unix::AsyncFd};
 const EVENT_BYTES: usize = 4096;
 
 /// A watch on one directory.
-pub struct DirectoryWatch(AsyncFd<OwnedFd>);
+pub struct DirectoryWatch(AsyncFd<Instance>);
+
+/// Of inotify. To close one takes the kernel 10 to 20 ms, so that is left to another thread.
+struct Instance(RawFd);
+
+impl AsRawFd for Instance {
+    fn as_raw_fd(&self) -> RawFd {
+        self.0
+    }
+}
+
+impl Drop for Instance {
+    fn drop(&mut self) {
+        // SAFETY: it was this value's alone.
+        let fd = unsafe { OwnedFd::from_raw_fd(self.0) };
+        if let Ok(runtime) = tokio::runtime::Handle::try_current() {
+            drop(runtime.spawn_blocking(move || drop(fd)));
+        }
+    }
+}
 
 impl DirectoryWatch {
     /// From now on nothing is missed of `changes` (`IN_…` of inotify(7)), nor that the directory itself goes away.
@@ -30,7 +49,7 @@ impl DirectoryWatch {
             if fd < 0 {
                 return Err(io::Error::last_os_error());
             }
-            let fd = OwnedFd::from_raw_fd(fd);
+            let fd = Instance(fd);
             let mask = changes | libc::IN_DELETE_SELF | libc::IN_MOVE_SELF | libc::IN_ONLYDIR;
             if libc::inotify_add_watch(fd.as_raw_fd(), path.as_ptr(), mask) < 0 {
                 return Err(io::Error::last_os_error());

@@ -13,9 +13,9 @@ use std::{
         unix::net::{UnixListener, UnixStream},
     },
     path::Path,
+    time::{Duration, Instant},
 };
 
-use jiff::{SignedDuration, Timestamp};
 use nix::{
     fcntl::{OFlag, open},
     poll::{PollFd, PollFlags, PollTimeout, poll},
@@ -38,9 +38,9 @@ const QUEUED_OUTPUT_BYTES: usize = 1024 * 1024;
 /// Bytes of input that wait for the program. When they are used up no client's input is read.
 const QUEUED_INPUT_BYTES: usize = 64 * 1024;
 /// How long a client with a full queue may take nothing before it is dropped, in seconds.
-const STALL_SECONDS: i64 = 30;
+const STALL_SECONDS: u64 = 30;
 /// How long clients may take to read the last output after the program has ended, in seconds; less than an agent waits for a shim.
-const LINGER_SECONDS: i64 = 5;
+const LINGER_SECONDS: u64 = 5;
 /// Bytes read from a client at once.
 const READ_BYTES: usize = 64 * 1024;
 
@@ -68,7 +68,7 @@ struct Client {
     /// It has announced input, and that is not at its end.
     sends_input: bool,
     /// Since when it has taken nothing.
-    stalled: Option<Timestamp>,
+    stalled: Option<Instant>,
     gone: bool,
 }
 
@@ -129,9 +129,9 @@ impl Attachment {
 
     /// How long to wait at most: until a client has stalled for too long.
     pub fn timeout(&self) -> PollTimeout {
-        let now = clock::now();
+        let now = clock::instant();
         let stalled = self.clients.iter().filter(|client| client.is_full()).filter_map(|client| client.stalled);
-        let left = stalled.map(|since| SignedDuration::from_secs(STALL_SECONDS) - now.duration_since(since)).min();
+        let left = stalled.map(|since| Duration::from_secs(STALL_SECONDS).saturating_sub(now.duration_since(since))).min();
         left.map_or(PollTimeout::NONE, milliseconds)
     }
 
@@ -145,7 +145,7 @@ impl Attachment {
             }
         }
         self.input.write();
-        let now = clock::now();
+        let now = clock::instant();
         for client in &mut self.clients {
             client.write(now);
             let stalled = client.is_full() && client.stalled.is_some_and(|since| now.duration_since(since).as_secs() >= STALL_SECONDS);
@@ -203,7 +203,7 @@ impl Attachment {
 
     /// Copies what the program wrote to everybody. After the program's end also beyond the bound: what is left in its pipes.
     pub fn output(&mut self, kind: Kind, bytes: &[u8]) {
-        let now = clock::now();
+        let now = clock::instant();
         for client in &mut self.clients {
             attach_frames::encode(&mut client.outgoing, kind, bytes);
             client.write(now);
@@ -217,16 +217,16 @@ impl Attachment {
 
     /// Gives clients time to take the rest.
     pub fn linger(mut self) {
-        let until = clock::now() + SignedDuration::from_secs(LINGER_SECONDS);
+        let until = clock::instant() + Duration::from_secs(LINGER_SECONDS);
         loop {
-            let now = clock::now();
+            let now = clock::instant();
             for client in &mut self.clients {
                 client.write(now);
             }
             self.clients.retain(|client| !client.gone && !client.outgoing.is_empty());
             let mut fds: Vec<_> = self.clients.iter().map(|client| PollFd::new(client.socket.as_fd(), PollFlags::POLLOUT)).collect();
             let left = until.duration_since(now);
-            if fds.is_empty() || left.is_negative() || poll(&mut fds, milliseconds(left)).is_err() {
+            if fds.is_empty() || left.is_zero() || poll(&mut fds, milliseconds(left)).is_err() {
                 return;
             }
         }
@@ -238,7 +238,7 @@ impl Client {
         self.outgoing.len() >= QUEUED_OUTPUT_BYTES
     }
 
-    fn write(&mut self, now: Timestamp) {
+    fn write(&mut self, now: Instant) {
         while !self.outgoing.is_empty() && !self.gone {
             match self.socket.write(&self.outgoing) {
                 Ok(count) => {
@@ -289,8 +289,8 @@ impl Input {
 }
 
 /// How long to wait for this duration to be over.
-pub fn milliseconds(duration: SignedDuration) -> PollTimeout {
+pub fn milliseconds(duration: Duration) -> PollTimeout {
     // One more: a wait that ends early would be made again.
-    let whole = duration.as_millis().clamp(0, i128::from(u16::MAX) - 1) as u16 + 1;
+    let whole = duration.as_millis().min(u128::from(u16::MAX) - 1) as u16 + 1;
     PollTimeout::from(whole)
 }

@@ -24,6 +24,8 @@ pub struct LogFile {
     buffer: Vec<u8>,
     /// Bytes in the file.
     size: u64,
+    /// The file ends within a record, and the buffer begins with its rest.
+    is_torn: bool,
     max_bytes: u64,
     /// After a rotation that failed: not again before this size.
     not_before: u64,
@@ -36,6 +38,11 @@ static TIME: DateTimePrinter = DateTimePrinter::new().precision(Some(9));
 /// Further back than this, the clock was set.
 const CLOCK_SET: SignedDuration = SignedDuration::from_secs(1);
 
+/// Makes the file if it is not there.
+pub fn append_to(path: &Path) -> io::Result<File> {
+    OpenOptions::new().append(true).create(true).mode(0o640).open(path)
+}
+
 impl LogFile {
     /// Opens for appending; the directory exists.
     pub fn open(path: &Path) -> io::Result<Self> {
@@ -43,19 +50,20 @@ impl LogFile {
     }
 
     fn open_with(path: &Path, max_bytes: u64) -> io::Result<Self> {
-        let file = OpenOptions::new().append(true).create(true).mode(0o640).open(path)?;
+        let file = append_to(path)?;
         let size = file.metadata()?.len();
         let buffer = Vec::with_capacity(2 * MAX_RECORD_BYTES);
-        Ok(LogFile { path: path.to_owned(), file, buffer, size, max_bytes, not_before: 0, last: Timestamp::MIN })
+        Ok(LogFile { path: path.to_owned(), file, buffer, size, is_torn: false, max_bytes, not_before: 0, last: Timestamp::MIN })
     }
 
-    /// Writes what `push` and `finish` have put together.
+    /// Writes what `push` and `finish` have put together. What the disk refuses is lost, but in whole records: the next one
+    /// would be glued to half of one.
     pub fn flush(&mut self) -> io::Result<()> {
         if self.buffer.is_empty() {
             return Ok(());
         }
         let after = self.size + self.buffer.len() as u64;
-        if self.size > 0 && after > self.max_bytes && after > self.not_before {
+        if self.size > 0 && !self.is_torn && after > self.max_bytes && after > self.not_before {
             match rotate(&self.path) {
                 Ok(file) => (self.file, self.size, self.not_before) = (file, 0, 0),
                 // Better one file that is too long than output that is lost.
@@ -65,10 +73,21 @@ impl LogFile {
                 }
             }
         }
-        let result = self.file.write_all(&self.buffer);
-        self.size += self.buffer.len() as u64;
-        self.buffer.clear();
-        result
+        while !self.buffer.is_empty() {
+            match self.file.write(&self.buffer).and_then(|count| if count > 0 { Ok(count) } else { Err(io::ErrorKind::WriteZero.into()) }) {
+                Ok(count) => {
+                    (self.size, self.is_torn) = (self.size + count as u64, self.buffer[count - 1] != b'\n');
+                    self.buffer.drain(..count);
+                }
+                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+                Err(error) => {
+                    let end = self.buffer.iter().position(|byte| *byte == b'\n').filter(|_| self.is_torn);
+                    self.buffer.truncate(end.map_or(0, |end| end + 1));
+                    return Err(error);
+                }
+            }
+        }
+        Ok(())
     }
 
     /// Lines that were read at once have times of their own all the same: there are readers who take those with equal times for parts of
@@ -184,6 +203,29 @@ mod tests {
         }
         let kept = text.lines().count();
         assert_eq!(text, (60 - kept..60).map(line).collect::<String>());
+    }
+
+    /// A socket that nobody reads stands for the disk.
+    #[test]
+    fn a_full_disk_tears_no_record() {
+        use std::{io::Read, os::fd::OwnedFd};
+        let directory = tempfile::tempdir().unwrap();
+        let (disk, mut content) = std::os::unix::net::UnixStream::pair().unwrap();
+        [&disk, &content].into_iter().for_each(|end| end.set_nonblocking(true).unwrap());
+        let mut log = LogFile::open(&directory.path().join("0.log")).unwrap();
+        log.file = OwnedFd::from(disk).into();
+        let (line, mut text) = ("x".repeat(1000), Vec::new());
+        for _ in 0..2 {
+            (0..4000).for_each(|_| log.record(Timestamp::UNIX_EPOCH, "stdout", true, line.as_bytes()));
+            assert!(log.flush().is_err());
+        }
+        let _ = content.read_to_end(&mut text);
+        assert!(!text.ends_with(b"\n"));
+        log.record(Timestamp::UNIX_EPOCH, "stdout", true, line.as_bytes());
+        log.flush().unwrap();
+        let _ = content.read_to_end(&mut text);
+        assert_eq!(log.size, text.len() as u64);
+        assert!(str::from_utf8(&text).unwrap().lines().all(|record| record.splitn(4, ' ').nth(3) == Some(&line)));
     }
 
     #[test]

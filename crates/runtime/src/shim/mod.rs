@@ -21,7 +21,7 @@ mod exec;
 mod init;
 pub(crate) mod inside_root;
 pub(crate) mod kernel;
-mod log;
+pub(crate) mod log;
 mod pause;
 mod program;
 mod root;

@@ -6,10 +6,7 @@
 use std::{
     fs::{self, File},
     io::{self, Write},
-    os::{
-        fd::{AsFd, AsRawFd, OwnedFd},
-        unix::fs::PermissionsExt,
-    },
+    os::fd::{AsFd, AsRawFd, OwnedFd},
     path::{Path, PathBuf},
     sync::OnceLock,
 };
@@ -42,9 +39,6 @@ use crate::{
     },
 };
 
-/// Below the container's `root`: what it writes to its root filesystem, and what the overlay needs beside that.
-const UPPER: &str = "upper";
-const WORK: &str = "work";
 /// Where a shim writes what nobody else reports.
 const LOG: &str = "shim.log";
 /// Containers that one shim serves, one after the other: each leaves a little in its memory.
@@ -215,9 +209,9 @@ fn start(directory: &Path, intent: &Intent, layout: &Layout) -> Result<Started, 
         Err(error) => return Err(error).context(|| format!("open {}", prepared.display())),
     };
     if prepared.is_none() {
-        make_root(&intent.root)?;
+        roots::make_own(&intent.root)?;
     }
-    let (upper, work) = (intent.root.join(UPPER), intent.root.join(WORK));
+    let (upper, work) = (intent.root.join(roots::UPPER), intent.root.join(roots::WORK));
     let own = prepared.is_none().then_some([upper.as_path(), work.as_path()]);
     let root = Root {
         prepared,
@@ -273,22 +267,6 @@ fn program(spec: &ContainerSpec, hostname: &str, restricts_devices: bool) -> Res
         terminal::announce(&mut spec.env);
     }
     Program::new(&spec, hostname, restricts_devices)
-}
-
-/// The directories of an overlay that only this container uses.
-fn make_root(root: &Path) -> Result<(), Error> {
-    fs::create_dir_all(root).context(|| format!("make {}", root.display()))?;
-    for (name, mode) in [(UPPER, 0o755), (WORK, 0o700)] {
-        let path = root.join(name);
-        let step = || format!("make {}", path.display());
-        match fs::create_dir(&path) {
-            Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(error).context(step),
-            _ => {}
-        }
-        // The upper directory is the root directory that the container sees.
-        fs::set_permissions(&path, fs::Permissions::from_mode(mode)).context(step)?;
-    }
-    Ok(())
 }
 
 /// The report pipe of a shim that was started by hand: its standard output.

@@ -108,7 +108,7 @@ pub fn until_exit(
         {
             lasts()?;
         }
-        let ready = wait(&container, left.map(attachment::milliseconds))?;
+        let ready = wait(&container, left.map(|left| attachment::milliseconds(left.unsigned_abs())))?;
         // Standard output first: what went wrong then stands below what led to it.
         let ended: Vec<usize> = ready.outputs.into_iter().filter(|index| container.copy(*index, &mut buffer) == Copied::End).collect();
         // From the last to the first, so that removing one does not move another.

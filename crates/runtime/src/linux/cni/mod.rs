@@ -78,6 +78,10 @@ pub fn delete(directories: &Directories, id: &str, network: &Path) -> Result<(),
     let Some(attachment) = attachment else { return Ok(()) };
     let invocation = attachment.invocation(network);
     for plugin in attachment.configuration.plugins.iter().rev() {
+        // One that was never there has given nothing. To wait for it would keep the Pod also after its name was put right.
+        if attachment.result.is_none() && invocation.find(plugin).is_err() {
+            continue;
+        }
         invocation.run(Command::Delete, plugin, attachment.result.as_ref())?;
     }
     match fs::remove_file(&record) {

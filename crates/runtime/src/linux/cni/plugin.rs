@@ -46,7 +46,7 @@ impl Invocation<'_> {
     /// `before`: what the plugin before said, or all of them together when the Pod leaves.
     pub fn run(&self, command: Command, plugin: &Value, before: Option<&Value>) -> Result<Option<Value>, Error> {
         let name = plugin["type"].as_str().unwrap_or_default();
-        let program = self.find(name)?;
+        let program = self.find(plugin)?;
         let step = || format!("run the CNI plugin {}", program.display());
         let pod = self.pod;
         let told = self.told(plugin, before).to_string();
@@ -97,7 +97,9 @@ impl Invocation<'_> {
         Err(Error::Failed(format!("plugin type=\"{name}\" name=\"{}\" failed: {why}", self.configuration.name)))
     }
 
-    fn find(&self, name: &str) -> Result<PathBuf, Error> {
+    /// Its program.
+    pub fn find(&self, plugin: &Value) -> Result<PathBuf, Error> {
+        let name = plugin["type"].as_str().unwrap_or_default();
         let plain = !name.is_empty() && !name.contains('/');
         let mut places = self.plugins.iter().map(|directory| directory.join(name));
         places.find(|program| plain && program.is_file()).ok_or_else(|| {
