@@ -15,10 +15,15 @@ pub const MAX_MESSAGE_BYTES: usize = 32 * 1024 * 1024;
 /// How often a client whose input has to wait hears that the connection lives. Its pings lie behind that input, and kubectl gives up after
 /// 31 seconds without an answer.
 pub const PONG_PERIOD: Duration = Duration::from_secs(5);
+/// How often something is written to a SPDY client whose input has to wait: only that tells whether it has gone. Seldom, because the kernel
+/// of one that has then throws away the rest of its input.
+pub const STALLED_INPUT_PERIOD: Duration = Duration::from_secs(600);
 /// Largest SPDY control frame, in bytes.
 pub const MAX_CONTROL_FRAME_BYTES: usize = 64 * 1024;
-/// Largest header block of a SPDY stream after decompression, in bytes.
-pub const MAX_HEADER_BLOCK_BYTES: usize = 64 * 1024;
+/// Largest header block of a SPDY stream after decompression, in bytes. Each open stream keeps its own.
+pub const MAX_HEADER_BLOCK_BYTES: usize = 4 * 1024;
+/// Headers in one block; clients send three.
+pub const MAX_HEADERS: usize = 16;
 /// Streams open at once on one SPDY connection: two per forwarded connection.
 pub const MAX_SPDY_STREAMS: usize = 2000;
 /// Ports of one WebSocket port-forward.

@@ -118,6 +118,7 @@ impl Pairs {
     fn add(&mut self, stream: SpdyStream) -> Option<PortConnection> {
         let request = stream.headers.get("requestid").unwrap_or_default().to_owned();
         let Some(partner) = self.waiting.remove(&request) else {
+            self.waiting.retain(|_, waiting| waiting.reset.try_recv() == Err(oneshot::error::TryRecvError::Empty));
             if self.waiting.len() < MAX_SPDY_STREAMS {
                 self.waiting.insert(request, stream);
             }

@@ -73,7 +73,7 @@ pub struct Connection {
 }
 
 impl Connection {
-    /// `reader` drops its sender of `gone` when nothing more can be read.
+    /// `gone` becomes true when nothing more can be read, or written: the reader may be waiting for a stream whose queue is full.
     pub(crate) fn new(wire: mpsc::Sender<ToPeer>, reader: JoinHandle<()>, writer: JoinHandle<()>, gone: watch::Receiver<bool>) -> Self {
         Connection { wire, reader, writer, gone }
     }
@@ -81,7 +81,7 @@ impl Connection {
     /// Resolves when the peer has closed the connection, or it broke.
     pub fn gone(&self) -> impl Future<Output = ()> + Send + use<> {
         let mut gone = self.gone.clone();
-        // An error means that the reader has ended.
+        // An error means that the connection was dropped.
         async move {
             let _ = gone.wait_for(|gone| *gone).await;
         }

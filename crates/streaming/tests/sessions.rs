@@ -323,3 +323,31 @@ async fn ports_over_a_websocket() {
     drop(client);
     server.await.unwrap();
 }
+
+/// Nobody reads its input, so its leave is not read either.
+#[tokio::test(start_paused = true)]
+async fn a_client_that_leaves_while_its_input_waits_is_missed() {
+    let streams = Streams { stdin: true, stdout: false, stderr: false, tty: false };
+    let input = Bytes::from(vec![0; 1 << 20]);
+    for protocol in [Protocol::SpdyCommand, Protocol::WebSocketCommand(Messages::default())] {
+        let (mut near, far) = tokio::io::duplex(4 << 20);
+        if matches!(protocol, Protocol::SpdyCommand) {
+            let (mut encoder, mut sent) = (Encoder::default(), BytesMut::new());
+            for (stream, kind) in [(1, "error"), (3, "stdin")] {
+                encoder.write(
+                    &Frame::SynStream { stream, headers: Headers(vec![("streamtype".into(), kind.into())]), last: false },
+                    &mut sent,
+                );
+            }
+            encoder.write(&Frame::Data { stream: 3, bytes: input.clone(), last: false }, &mut sent);
+            near.write_all(&sent).await.unwrap();
+        } else {
+            WebSocketStream::from_raw_socket(&mut near, Role::Client, None).await.send(Message::Binary(input.clone())).await.unwrap();
+        }
+        let command = RemoteCommand::open(far, protocol, streams).await.unwrap();
+        let is_missed = async || tokio::time::timeout(Duration::from_secs(1300), command.last_word.gone()).await.is_ok();
+        assert!(!is_missed().await);
+        drop(near);
+        assert!(is_missed().await);
+    }
+}

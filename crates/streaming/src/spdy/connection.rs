@@ -16,7 +16,7 @@ use super::{
 };
 use crate::{
     Socket,
-    limits::{MAX_SPDY_STREAMS, READ_BYTES, STREAM_CHUNKS_QUEUED, WRITES_QUEUED},
+    limits::{MAX_SPDY_STREAMS, READ_BYTES, STALLED_INPUT_PERIOD, STREAM_CHUNKS_QUEUED, WRITES_QUEUED},
     stream::{self, Connection, Incoming, Outgoing, ToPeer},
 };
 
@@ -62,14 +62,16 @@ pub async fn call(socket: impl Socket, wanted: Vec<Headers>) -> (Connection, Vec
 
 fn start(socket: impl Socket, peer: Peer, wire: mpsc::Sender<ToPeer>, writes: mpsc::Receiver<ToPeer>) -> Connection {
     let (read, write) = tokio::io::split(socket);
-    let (alive, gone) = watch::channel(false);
+    let (ended, gone) = watch::channel(false);
+    let broken = ended.clone();
     let reader = tokio::spawn(async move {
         peer.read(read).await;
-        drop(alive);
+        ended.send_replace(true);
     });
     let writer = tokio::spawn(async move {
         if let Err(error) = write_all(write, writes).await {
             tracing::debug!(%error, "writing to a SPDY peer");
+            broken.send_replace(true);
         }
     });
     Connection::new(wire, reader, writer, gone)
@@ -127,7 +129,13 @@ impl Peer {
                     && !bytes.is_empty()
                 {
                     // Nobody reads it: it is discarded.
-                    let _ = incoming.send(bytes).await;
+                    let mut sending = std::pin::pin!(incoming.send(bytes));
+                    while tokio::time::timeout(STALLED_INPUT_PERIOD, &mut sending).await.is_err() {
+                        // Not to a server: what it said before it left is still wanted. Not a ping: this side would answer its answer.
+                        if self.opened.is_some() {
+                            let _ = self.wire.try_send(ToPeer::Data(stream, Bytes::new()));
+                        }
+                    }
                 }
                 if last {
                     open.incoming = None;

@@ -6,7 +6,7 @@
 use flate2::{Compress, Compression, Decompress, FlushCompress, FlushDecompress, Status};
 
 use super::{dictionary::dictionary, frame::FrameError};
-use crate::limits::MAX_HEADER_BLOCK_BYTES;
+use crate::limits::{MAX_HEADER_BLOCK_BYTES, MAX_HEADERS};
 
 /// Room that is added while a block is worked on.
 const STEP_BYTES: usize = 1024;
@@ -24,6 +24,9 @@ impl Headers {
     fn parse(block: &[u8]) -> Result<Self, FrameError> {
         let mut rest = block;
         let count = number(&mut rest)?;
+        if count as usize > MAX_HEADERS {
+            return Err(FrameError::TooLarge("header block"));
+        }
         let mut all = Vec::new();
         for _ in 0..count {
             let name = text(&mut rest)?.to_lowercase();

@@ -62,7 +62,8 @@ pub(crate) struct Channels {
 /// `readable`: the channels on which the client's bytes are wanted. `last_word`: the channel on which nothing is said before the end.
 pub(crate) fn serve(socket: impl Socket, readable: &[u8], form: Messages, last_word: Option<u8>) -> Channels {
     let (wire, writes) = stream::wire();
-    let (alive, gone) = watch::channel(false);
+    let (ended, gone) = watch::channel(false);
+    let broken = ended.clone();
     let mut senders = BTreeMap::new();
     let mut incoming = BTreeMap::new();
     for channel in readable {
@@ -101,12 +102,13 @@ pub(crate) fn serve(socket: impl Socket, readable: &[u8], form: Messages, last_w
                 }
             }
         }
-        drop(alive);
+        ended.send_replace(true);
     });
     let writer = tokio::spawn(async move {
         let Ok(mut sink) = split.await else { return };
         if let Err(error) = write_all(&mut sink, writes, form.base64, last_word.map(u32::from)).await {
             tracing::debug!(%error, "writing to a WebSocket client");
+            broken.send_replace(true);
         }
     });
     Channels { connection: Connection::new(wire.clone(), reader, writer, gone), wire, incoming }
