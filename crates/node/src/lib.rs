@@ -139,7 +139,7 @@ pub async fn run(
             if keeps_house {
                 keeper.begin().await;
             }
-            heartbeat.announce(true).await
+            heartbeat.announce().await
         } => node,
     };
     if let Some(registered) = options.registered {

@@ -185,6 +185,8 @@ pub const NODE_STATUS_PERIOD: Duration = Duration::from_secs(300);
 pub const NODE_RETRY_BASE: Duration = Duration::from_millis(200);
 /// Longest such delay; shorter than `LEASE_SECONDS` so that one outage does not outlast the lease by much.
 pub const NODE_RETRY_CAP: Duration = Duration::from_secs(5);
+/// How long a write of the Node may keep the Lease waiting, with `RUNTIME_ANSWER_TIMEOUT` for its images.
+pub const NODE_WRITE_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Bytes read from a log file at a time.
 pub const LOG_READ_BYTES: usize = 64 * 1024;
@@ -204,6 +206,10 @@ pub const TLS_HANDSHAKE: Duration = Duration::from_secs(10);
 pub const EXEC_OUTPUT_GRACE: Duration = Duration::from_secs(1);
 /// Bytes read from a program or a forwarded connection at a time.
 pub const STREAM_READ_BYTES: usize = 32 * 1024;
+/// How long a program has for reading the input of a client that has left.
+pub const LEFT_INPUT_PATIENCE: Duration = Duration::from_secs(600);
+/// Forwarded connections of all clients; one stream can carry a thousand, and each takes a file descriptor.
+pub const FORWARDED_CONNECTIONS: usize = 4096;
 /// How long a forwarded connection stays open for the client's part when the Pod has closed its own.
 pub const PORT_LINGER: Duration = Duration::from_secs(1);
 /// How long a worker waits for the watch to show the end that it has written. After that it goes on with a copy of the Pod of its own.

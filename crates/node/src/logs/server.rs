@@ -36,7 +36,7 @@ use super::which::{self, NoLog};
 use crate::accept;
 use crate::limits::{LOG_CHUNKS_QUEUED, LOG_END_PATIENCE, TLS_HANDSHAKE};
 use crate::resolve::container::container_id;
-use crate::shell::context::Context;
+use crate::shell::{context::Context, follow};
 use crate::streams;
 
 /// What the handlers need.
@@ -156,7 +156,8 @@ async fn open(logs: &Logs, namespace: &str, name: &str, container: &str, query: 
         // Not of a log that ends for another reason.
         let over = AtomicBool::new(false);
         let ended = async {
-            has_ended(&logs.context, &id).await;
+            // Also of one that the runtime does not know: it writes nothing any more.
+            follow::end_of(&logs.context, &id).await;
             over.store(true, Ordering::Relaxed);
         };
         match send_log(&path, &options, &logs.kept_files, ended, &sender).await {
@@ -167,13 +168,6 @@ async fn open(logs: &Logs, namespace: &str, name: &str, container: &str, query: 
         }
     });
     Ok(Body::from_stream(ReceiverStream::new(receiver)))
-}
-
-/// A container that the runtime does not know (any more) writes nothing (any more).
-async fn has_ended(context: &Context, id: &str) {
-    if let Err(error) = context.runtime.wait_container(id).await {
-        tracing::debug!(id, %error, "following a log without its container");
-    }
 }
 
 /// Attempts with a log file, ascending.

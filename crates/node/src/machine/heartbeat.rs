@@ -20,7 +20,7 @@ use tokio::time::{Instant, timeout};
 use super::lease;
 use super::node::{self, Announcement};
 use crate::Error;
-use crate::limits::{LEASE_RENEWALS, NODE_RETRY_BASE, NODE_RETRY_CAP, NODE_STATUS_PERIOD, RUNTIME_ANSWER_TIMEOUT};
+use crate::limits::{LEASE_RENEWALS, NODE_RETRY_BASE, NODE_RETRY_CAP, NODE_STATUS_PERIOD, NODE_WRITE_TIMEOUT, RUNTIME_ANSWER_TIMEOUT};
 use crate::pressure::state::Pressures;
 use crate::shell::context::COMPONENT;
 use crate::shell::images::Images;
@@ -39,12 +39,11 @@ pub struct Heartbeat {
 }
 
 impl Heartbeat {
-    /// Creates the Node or brings it up to date, until that works; answers with it. `begins`: with its labels; later ones are the
-    /// administrator's.
-    pub async fn announce(&self, begins: bool) -> Node {
+    /// Creates the Node or brings it up to date, until that works; answers with it.
+    pub async fn announce(&self) -> Node {
         let mut backoff = Backoff::new(RetryLimits { base: NODE_RETRY_BASE, cap: NODE_RETRY_CAP });
         loop {
-            match self.write_node(begins).await {
+            match self.write_node(true).await {
                 Ok(node) => return node,
                 Err(error) => {
                     tracing::warn!("the Node was not written; trying again: {}", plain(&error));
@@ -70,11 +69,16 @@ impl Heartbeat {
             }
             // Also without a Lease: who writes its Node lives.
             let is_wrong = shown.as_ref().map_or_else(is_not_found, |shown| is_outdated(shown, self.obstacle.borrow().is_none()));
+            let mut outcome = renewed.map_err(|error| format!("the Lease was not renewed; trying again: {}", plain(&error)));
             if pressed != told || written.elapsed() >= NODE_STATUS_PERIOD || is_wrong {
-                node = self.announce(false).await;
-                (written, told) = (Instant::now(), pressed);
+                // Once in each round: without its Lease the node would be given up.
+                match timeout(NODE_WRITE_TIMEOUT, self.write_node(false)).await {
+                    Ok(Ok(new)) => (node, written, told) = (new, Instant::now(), pressed),
+                    Ok(Err(error)) => outcome = Err(format!("the Node was not written; trying again: {}", plain(&error))),
+                    Err(_) => outcome = Err("the Node was not written in time; trying again".into()),
+                }
             }
-            match renewed {
+            match outcome {
                 Ok(()) => {
                     backoff.reset();
                     tokio::select! {
@@ -84,8 +88,8 @@ impl Heartbeat {
                         () = tokio::time::sleep(period) => {}
                     }
                 }
-                Err(error) => {
-                    tracing::warn!("the Lease was not renewed; trying again: {}", plain(&error));
+                Err(why) => {
+                    tracing::warn!("{why}");
                     tokio::time::sleep(backoff.fail()).await;
                 }
             }
@@ -100,6 +104,7 @@ impl Heartbeat {
         }
     }
 
+    /// `begins`: with its labels; later ones are the administrator's.
     async fn write_node(&self, begins: bool) -> Result<Node, kube::Error> {
         let nodes = self.nodes();
         let name = &self.announcement.name;
@@ -234,5 +239,19 @@ mod tests {
         let soon = tokio::time::sleep(Duration::from_secs(15));
         beside(server, pressures, soon).await.unwrap();
         assert!(there.load(Ordering::Relaxed));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_lease_is_renewed_while_the_node_cannot_be_written() {
+        let renewals = Arc::new(AtomicUsize::new(0));
+        let counted = Arc::clone(&renewals);
+        let server: Router = Router::new().fallback(move |request: Request| {
+            counted.fetch_add(usize::from(request.uri().path().contains("/leases") && request.method() != Method::GET), Ordering::Relaxed);
+            let hangs = request.uri().path().ends_with("/status");
+            async move { if hangs { std::future::pending().await } else { well() } }
+        });
+        let (_short, pressures) = watch::channel(Pressures::from([Pressure::Disk]));
+        beside(server, pressures, tokio::time::sleep(Duration::from_secs(100))).await.unwrap();
+        assert!(renewals.load(Ordering::Relaxed) >= 5);
     }
 }

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use super::attempt::AttemptState;
 use super::join::join;
-use super::observed::{Evicted, ImageFailure, Observation, Observed};
+use super::observed::{Evicted, ImageFailure, Observation, Observed, Sandbox, Volumes};
 use super::outcome::backoff_seconds;
 use super::patch::status_patch;
 use super::record::Record;
@@ -387,6 +387,58 @@ fn the_deadline_of_a_pod() {
     // One that ended before is not failed because the agent looked late.
     let early = status(&pod, &observed(vec![exited("a", 0, 0, 0, 9)]), at(50));
     assert_eq!((early.phase.as_deref(), early.reason), (Some("Succeeded"), None));
+}
+
+/// Also for a later agent. What ends well because it was told to has not done its work.
+#[test]
+fn a_clock_that_is_set_back_does_not_undo_a_deadline() {
+    let pod = pod("Never", &["a"], json!({"activeDeadlineSeconds": 10, "terminationGracePeriodSeconds": 5}));
+    let began = Observation::TerminationBegan { container: "a".into(), attempt: 0, own_grace_seconds: None, at: at(10) };
+    let sent = Observation::TerminateSent { container: "a".into(), attempt: 0, at: at(10) };
+    let record = Record::of(&observed(vec![running("a", 0, 0), Observation::CutShort, Observation::StopBegan { at: at(10) }, began, sent]));
+    let mut known = observed(vec![running("a", 0, 0)]);
+    record.restore(&mut known);
+    super::set_back::adjust(&mut known, at(-9000));
+    assert!(step(Some(&pod), &known, at(-8995)).contains(&PodAction::Kill { container: "a".into(), attempt: 0, id: "u_a_0".into() }));
+    known.apply(exited("a", 0, 0, 0, -8999));
+    assert_eq!(status(&pod, &known, at(-8999)).reason.as_deref(), Some("DeadlineExceeded"));
+}
+
+#[test]
+fn an_evicted_pod_gives_up_its_room_before_its_status_is_written() {
+    let mut pod = pod("Never", &["a"], json!({}));
+    // (how it was when it was asked to leave, the reason of its end)
+    for (before, reason) in [(running("a", 0, 0), Some("Evicted")), (exited("a", 0, 0, 0, 1), None)] {
+        pod.status = None;
+        let mut known = observed(vec![before]);
+        for observation in super::outcome::on_eviction(&pod, &known, Evicted { message: "m".into(), by_pressure: true }) {
+            known.apply(observation);
+        }
+        assert_eq!(step(Some(&pod), &known, at(1)).contains(&PodAction::RemoveVolumes), reason.is_none(), "not while it runs");
+        known.apply(exited("a", 0, 0, 0, 1));
+        assert!(step(Some(&pod), &known, at(2)).contains(&PodAction::RemoveVolumes));
+        known.apply(Observation::Volumes(Volumes::Removing));
+        pod.status = Some(status(&pod, &known, at(2)));
+        assert_eq!(pod.status.as_ref().unwrap().reason.as_deref(), reason);
+        assert_eq!(step(Some(&pod), &known, at(2)), []);
+        known.apply(Observation::Volumes(Volumes::Removed));
+        assert_eq!(step(Some(&pod), &known, at(2)), [PodAction::RemoveSandbox]);
+    }
+}
+
+/// The sandbox may take its records along when it is made anew: a later agent would run that attempt again.
+#[test]
+fn a_sandbox_is_repaired_only_when_the_api_knows_of_its_runs() {
+    let mut pod = pod("OnFailure", &["a"], json!({}));
+    let found = |lost| Observed {
+        sandbox: Sandbox::Ready { ip: None, current: false },
+        ..observed(vec![run("a", 0, AttemptState::Exited(Exit { lost, ..exit(137, 0, 1) }))])
+    };
+    assert!(step(Some(&pod), &found(false), at(2)).contains(&PodAction::CreateSandbox));
+    let known = found(true);
+    assert!(!step(Some(&pod), &known, at(2)).contains(&PodAction::CreateSandbox));
+    pod.status = Some(status(&pod, &known, at(2)));
+    assert!(step(Some(&pod), &known, at(2)).contains(&PodAction::CreateSandbox));
 }
 
 /// As upstream, which misses it then; what the deadline ended shows how.

@@ -26,10 +26,13 @@ pub struct Observed {
     pub refused: Option<Refused>,
     /// The node asks it to leave: why.
     pub evicted: Option<Evicted>,
+    pub volumes: Volumes,
     /// Since when the Pod as a whole is being stopped.
     pub stopping_since: Option<Timestamp>,
     /// When its grace period is over. A later wish to stop it can only bring this closer.
     pub grace_ends_at: Option<Timestamp>,
+    /// Its deadline came before it had ended, whatever the clock says later.
+    pub cut_short: bool,
     /// Files and logs were removed.
     pub discarded: bool,
     /// The node's address, which is that of Pods in its network.
@@ -50,6 +53,17 @@ pub struct Evicted {
     pub message: String,
     /// The node is short of something, which is a disruption. Otherwise the Pod is over a limit of its own, and has failed by that.
     pub by_pressure: bool,
+}
+
+/// As a rule they go with the sandbox, after the last status. That may never be written while they fill the store's disk.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Volumes {
+    Kept,
+    /// The node needs their room.
+    Unwanted,
+    Removing,
+    /// As far as that was possible.
+    Removed,
 }
 
 /// The Pod's namespaces, network and parent cgroup.
@@ -210,10 +224,13 @@ pub enum Observation {
     },
     /// The node asks the Pod to leave.
     Evicted(Evicted),
+    Volumes(Volumes),
     /// The Pod as a whole is being stopped.
     StopBegan {
         at: Timestamp,
     },
+    /// Its deadline has come before its end.
+    CutShort,
     GraceEnds {
         at: Timestamp,
     },
@@ -252,8 +269,10 @@ impl Observed {
             final_delete_done: false,
             refused: None,
             evicted: None,
+            volumes: Volumes::Kept,
             stopping_since: None,
             grace_ends_at: None,
+            cut_short: false,
             discarded: false,
             host_ip: Ipv4Addr::LOCALHOST.into(),
         }
@@ -342,9 +361,11 @@ impl Observed {
             Observation::Evicted(evicted) => {
                 self.evicted.get_or_insert(evicted);
             }
+            Observation::Volumes(volumes) => self.volumes = self.volumes.max(volumes),
             Observation::StopBegan { at } => {
                 self.stopping_since.get_or_insert(at);
             }
+            Observation::CutShort => self.cut_short = true,
             Observation::GraceEnds { at } => self.grace_ends_at = Some(at),
             Observation::TerminationBegan { container, attempt, own_grace_seconds, at } => {
                 if let Some(known) = self.attempt(container, attempt) {

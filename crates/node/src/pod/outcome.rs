@@ -9,7 +9,7 @@ use piecework_runtime::Exit;
 
 use super::attempt::{AttemptState, Hook};
 use super::initialization;
-use super::observed::{Container, FAILED_MOUNT, Observed, Refusal, Refused};
+use super::observed::{Container, Evicted, FAILED_MOUNT, Observation, Observed, Refusal, Refused, Volumes};
 use super::spec::{self, Policy, Role};
 use crate::limits::{
     BACKOFF_BASE_SECONDS, BACKOFF_CAP_SECONDS, BACKOFF_RESET_SECONDS, CLAIM_BACKOFF_CAP_SECONDS, MISSING_RETRY_SECONDS,
@@ -68,7 +68,7 @@ pub fn stop(pod: &Pod, observed: &Observed, now: Timestamp) -> Option<Stop> {
     if spec::is_deleted(pod) {
         return Some(Stop::Deleted);
     }
-    if spec::deadline(pod, observed.accepted_at).is_some_and(|deadline| deadline <= now) {
+    if observed.cut_short || spec::deadline(pod, observed.accepted_at).is_some_and(|deadline| deadline <= now) {
         return Some(Stop::Deadline);
     }
     pod.spec.as_ref().and_then(|pod_spec| natural_ending(pod_spec, observed)).map(|_| Stop::Finished)
@@ -85,15 +85,16 @@ pub fn ending(pod: &Pod, observed: &Observed, now: Timestamp) -> Option<Ending> 
         return Some(Ending { succeeded: false, reason: Some(reason), message: Some(format!("Pod was rejected: {message}")) });
     }
     let natural = natural_ending(pod_spec, observed);
-    let overran =
-        spec::deadline(pod, observed.accepted_at).zip(last_exit(pod_spec, observed)).is_some_and(|(deadline, last)| last > deadline);
+    // After the clock was set back the times of ends no longer tell.
+    let overran = spec::deadline(pod, observed.accepted_at).is_some_and(|deadline| {
+        (observed.cut_short && now < deadline) || last_exit(pod_spec, observed).is_some_and(|last| last > deadline)
+    });
     // A deletion does not undo that.
     match stop.map(|stop| if stop == Stop::Deleted && overran { Stop::Deadline } else { stop }) {
         Some(Stop::Deadline) => {
             // A Pod whose containers had all ended before the deadline ended by itself, however late this is noticed.
-            let deadline = spec::deadline(pod, observed.accepted_at).unwrap_or(now);
             match natural {
-                Some(ending) if last_exit(pod_spec, observed).is_some_and(|last| last <= deadline) => Some(ending),
+                Some(ending) if !overran => Some(ending),
                 _ => Some(Ending { succeeded: false, reason: Some("DeadlineExceeded".into()), message: Some(DEADLINE_MESSAGE.into()) }),
             }
         }
@@ -107,6 +108,14 @@ pub fn ending(pod: &Pod, observed: &Observed, now: Timestamp) -> Option<Ending> 
             Some(Ending { succeeded, reason: None, message: None })
         }
     }
+}
+
+/// What follows when the node asks the Pod to leave. One that has done its work keeps its result, and only gives up its room.
+pub fn on_eviction(pod: &Pod, observed: &Observed, evicted: Evicted) -> Vec<Observation> {
+    let is_done =
+        evicted.by_pressure && pod.spec.as_ref().and_then(|pod_spec| natural_ending(pod_spec, observed)).is_some_and(|end| end.succeeded);
+    let unwanted = Observation::Volumes(Volumes::Unwanted);
+    if is_done { vec![unwanted] } else { vec![unwanted, Observation::Evicted(evicted)] }
 }
 
 /// All app containers have ended and none is run again, or an init container failed for good. Sidecars may still run.

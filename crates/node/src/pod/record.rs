@@ -8,7 +8,7 @@ use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use super::attempt::{Hook, Termination};
-use super::observed::{Evicted, Observed};
+use super::observed::{Evicted, Observed, Volumes};
 
 /// Of one Pod; empty for most.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -17,6 +17,8 @@ pub struct Record {
     stopping_since: Option<Timestamp>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     grace_ends_at: Option<Timestamp>,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    cut_short: bool,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     evicted: Option<String>,
     /// That was for a limit of its own. Agents that did not write this took every eviction for a disruption.
@@ -41,6 +43,7 @@ impl Record {
         let mut record = Record {
             stopping_since: observed.stopping_since,
             grace_ends_at: observed.grace_ends_at,
+            cut_short: observed.cut_short,
             evicted: evicted.map(|evicted| evicted.message.clone()),
             over_own_limit: evicted.is_some_and(|evicted| !evicted.by_pressure),
             attempts: BTreeMap::new(),
@@ -64,7 +67,9 @@ impl Record {
     pub fn restore(&self, observed: &mut Observed) {
         observed.stopping_since = self.stopping_since;
         observed.grace_ends_at = self.grace_ends_at;
+        observed.cut_short = self.cut_short;
         observed.evicted = self.evicted.clone().map(|message| Evicted { message, by_pressure: !self.over_own_limit });
+        observed.volumes = if self.evicted.is_some() { Volumes::Unwanted } else { Volumes::Kept };
         for (name, attempts) in &self.attempts {
             let Some(container) = observed.containers.get_mut(name) else { continue };
             for (number, known) in attempts {

@@ -7,7 +7,7 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Container as ContainerSpec, Pod, PodSpec, PodStatus};
 
 use super::attempt::{AttemptState, Hook};
-use super::observed::{Container, Image, ImageFailure, Observed, Sandbox};
+use super::observed::{Container, Image, ImageFailure, Observed, Sandbox, Volumes};
 use super::outcome::{self, Next, Stop};
 use super::probe::{self, ProbeKind};
 use super::spec::{self, Policy, Role};
@@ -68,6 +68,8 @@ pub enum PodAction {
         attempt: u32,
         id: String,
     },
+    /// Removes the volumes ahead of the sandbox.
+    RemoveVolumes,
     /// Removes what is left of containers, network, cgroups and volumes. Logs stay.
     RemoveSandbox,
     /// Removes logs and volumes: the Pod object is gone.
@@ -123,10 +125,12 @@ fn look(desired: Option<&Pod>, observed: &Observed, now: Timestamp, silent: bool
             // The sandbox holds the exit records: it goes only when the final status is in the API.
             if over && written && stop == Stop::Terminal {
                 finish(pod, observed, now, &mut actions);
+            } else if over && observed.volumes == Volumes::Unwanted && matches!(observed.sandbox, Sandbox::Ready { .. }) {
+                actions.push(PodAction::RemoveVolumes);
             }
         }
         None => {
-            progress(pod_spec, observed, now, &mut actions);
+            progress(pod_spec, observed, now, written, &mut actions);
             hooks(pod_spec, observed, &mut actions);
             termination::end_failed(pod, observed, now, &mut actions);
             probes(pod_spec, observed, now, false, &mut actions);
@@ -204,6 +208,7 @@ fn finish(pod: &Pod, observed: &Observed, now: Timestamp, actions: &mut Vec<PodA
 
 fn remove_sandbox(observed: &Observed, now: Timestamp, actions: &mut Vec<PodAction>) {
     match &observed.sandbox {
+        _ if observed.volumes == Volumes::Removing => {}
         Sandbox::Removing { .. } => {}
         Sandbox::RemoveFailed { failures, at } => {
             let again = outcome::retry_at(*at, *failures, SANDBOX_BACKOFF_BASE_SECONDS, SANDBOX_BACKOFF_CAP_SECONDS);
@@ -214,13 +219,17 @@ fn remove_sandbox(observed: &Observed, now: Timestamp, actions: &mut Vec<PodActi
 }
 
 /// Towards running: sandbox and images at the same time, then init containers one after the other, then the app containers.
-fn progress(pod_spec: &PodSpec, observed: &Observed, now: Timestamp, actions: &mut Vec<PodAction>) {
+/// `written`: the API has the Pod's status.
+fn progress(pod_spec: &PodSpec, observed: &Observed, now: Timestamp, written: bool, actions: &mut Vec<PodAction>) {
     let ready = matches!(observed.sandbox, Sandbox::Ready { current: true, .. });
     let mut due = due_containers(pod_spec, observed, now, actions);
     due.extend(due_ephemeral(pod_spec, observed).map(|name| (name, 0)));
+    // After a reboot the sandbox is made anew, and may lose the records of its runs. Elsewhere nothing waits for the API.
+    let is_lost = |known: &Container| known.newest().is_some_and(|(_, run)| matches!(&run.state, AttemptState::Exited(exit) if exit.lost));
+    let is_all_told = || written || !observed.containers.values().any(is_lost);
     match &observed.sandbox {
         Sandbox::Absent => actions.push(PodAction::CreateSandbox),
-        Sandbox::Ready { current: false, .. } if !due.is_empty() => actions.push(PodAction::CreateSandbox),
+        Sandbox::Ready { current: false, .. } if !due.is_empty() && is_all_told() => actions.push(PodAction::CreateSandbox),
         Sandbox::Failed { failures, at, .. } => {
             let again = outcome::retry_at(*at, *failures, SANDBOX_BACKOFF_BASE_SECONDS, SANDBOX_BACKOFF_CAP_SECONDS);
             actions.push(if again <= now { PodAction::CreateSandbox } else { PodAction::WakeAt(again) });

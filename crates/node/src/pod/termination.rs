@@ -7,7 +7,7 @@ use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::{Container as ContainerSpec, Pod, PodSpec};
 
 use super::attempt::{Attempt, Hook};
-use super::observed::Observed;
+use super::observed::{Observed, Volumes};
 use super::probe::{self, ProbeKind};
 use super::spec::{self, Role};
 use super::step::{PodAction, Why};
@@ -39,9 +39,9 @@ pub fn stop_pod(pod: &Pod, observed: &Observed, now: Timestamp, actions: &mut Ve
     if observed.stopping_since.is_none() {
         actions.push(PodAction::BeginStop);
     }
-    let grace = match &observed.evicted {
-        Some(_) => spec::grace(pod).min(SignedDuration::from_secs(EVICTION_GRACE_SECONDS)),
-        None => spec::grace(pod),
+    let grace = match observed.evicted.is_some() || observed.volumes != Volumes::Kept {
+        true => spec::grace(pod).min(SignedDuration::from_secs(EVICTION_GRACE_SECONDS)),
+        false => spec::grace(pod),
     };
     let deadline = end_of_grace(observed, grace, now, actions);
     for (name, number, attempt) in observed.live() {

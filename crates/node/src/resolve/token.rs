@@ -26,11 +26,11 @@ pub fn renewal(token: &[u8], now: Timestamp) -> Option<Timestamp> {
 }
 
 /// The same for one that was found good at `begun` or issued since. A clock that is ahead of the API server's takes a new token for an old
-/// one: without its time it would be replaced again and again, as fast as the server answers.
+/// one: without its time it would be replaced again and again, as fast as the server answers. One that is behind would let it expire.
 pub fn renewal_since(token: &[u8], begun: Timestamp) -> Option<Timestamp> {
     let (issued, age) = times(token)?;
-    let due = issued.checked_add(age).ok()?;
-    if due > begun { Some(due) } else { begun.checked_add(age).ok() }
+    let (due, latest) = (issued.checked_add(age).ok()?, begun.checked_add(age).ok()?);
+    Some(if due > begun { due.min(latest) } else { latest })
 }
 
 /// When it was issued, and how old it may become.
@@ -66,9 +66,9 @@ mod tests {
     }
 
     #[test]
-    fn a_clock_that_is_ahead_replaces_no_token_at_once() {
+    fn a_clock_that_differs_replaces_no_token_at_once_or_too_late() {
         let token = format!("h.{}.s", URL_SAFE_NO_PAD.encode(r#"{"iat": 1000, "exp": 2000}"#));
-        for (now, due) in [(990, 1800), (1799, 1800), (1800, 2600), (9000, 9800)] {
+        for (now, due) in [(-9000, -8200), (1000, 1800), (1799, 1800), (1800, 2600), (9000, 9800)] {
             let now = Timestamp::from_second(now).unwrap();
             assert_eq!(renewal_since(token.as_bytes(), now).map(Timestamp::as_second), Some(due), "{now}");
         }

@@ -30,6 +30,8 @@ struct Agent {
     context: Arc<Context>,
     on_disk: BTreeMap<String, SandboxStatus>,
     records: BTreeMap<String, Record>,
+    /// Pods of which an earlier agent has left volumes or a record, until they have a worker.
+    with_files: BTreeSet<String>,
     workers: JoinSet<End>,
     updates: BTreeMap<String, watch::Sender<Option<Arc<Pod>>>>,
     /// Pods that are over, by uid: they have no worker until they are deleted.
@@ -52,13 +54,16 @@ pub async fn run(
     let shared = Arc::clone(&context);
     let mut network = Box::pin(shared.network.insist().fuse());
     let records = records::load_all(context.paths.records()).await;
+    let mut with_files: BTreeSet<String> = records.keys().cloned().collect();
+    with_files.extend(disk::names(context.paths.all_volumes()).await);
+    with_files.extend(disk::names(context.paths.memory()).await);
     let facts = &context.facts;
     let capacity =
         Requests { cpu_millis: facts.cpu_millis, memory_bytes: facts.memory_bytes, storage_bytes: facts.ephemeral_storage_bytes };
     let admission = Admission::new(capacity, context.max_pods);
     let (workers, updates, stop) = (JoinSet::new(), BTreeMap::new(), shutdown.clone());
     let over = BTreeSet::new();
-    let mut agent = Agent { context, on_disk, records, workers, updates, over, shutdown: stop, admission };
+    let mut agent = Agent { context, on_disk, records, with_files, workers, updates, over, shutdown: stop, admission };
     // Without a bound of its own: the informer runs in this very task, so what one look of it brings is all that can wait here.
     let (sender, mut deltas) = mpsc::unbounded_channel();
     informer.add_handler(move |delta: &Delta<Pod>| {
@@ -167,7 +172,8 @@ impl Agent {
         let pressures = self.context.pressures.borrow().clone();
         let refused = pod.as_ref().and_then(|pod| self.admission.admit(&uid, pod, begun, &pressures));
         let (sender, updates) = watch::channel(pod);
-        let remains = Remains { sandbox: self.on_disk.remove(&uid), record: self.records.remove(&uid).unwrap_or_default() };
+        let (sandbox, has_files) = (self.on_disk.remove(&uid), self.with_files.remove(&uid));
+        let remains = Remains { sandbox, has_files, record: self.records.remove(&uid).unwrap_or_default() };
         let worker = Worker::new(Arc::clone(&self.context), uid.clone(), updates, remains, refused);
         let shutdown = self.shutdown.clone();
         self.workers.spawn(async move {
@@ -210,9 +216,7 @@ impl Agent {
     /// What is on this machine of Pods that the API does not know: a worker without a Pod removes it.
     async fn sweep(&mut self) {
         let mut leftovers: BTreeSet<String> = self.on_disk.keys().cloned().collect();
-        leftovers.extend(self.records.keys().cloned());
-        leftovers.extend(disk::names(self.context.paths.all_volumes()).await);
-        leftovers.extend(disk::names(self.context.paths.memory()).await);
+        leftovers.extend(self.with_files.iter().cloned());
         let logs = disk::names(self.context.paths.logs()).await;
         leftovers.extend(logs.iter().filter_map(|name| uid_of_log_directory(name)).map(str::to_owned));
         for uid in leftovers {

@@ -16,8 +16,13 @@ use crate::logs::last_bytes;
 
 /// Resolves when the container has ended.
 pub async fn exit_of(context: &Context, id: &str, container: Option<&Container>, log: &Path) -> Exit {
+    with_message(end_of(context, id).await, container, log).await
+}
+
+/// The same, as the runtime tells it. Not when the runtime only does not answer.
+pub async fn end_of(context: &Context, id: &str) -> Exit {
     let mut backoff = Backoff::new(RetryLimits { base: WRITE_RETRY_BASE, cap: WRITE_RETRY_CAP });
-    let exit = loop {
+    loop {
         match context.runtime.wait_container(id).await {
             Ok(exit) => break exit,
             Err(Error::NotFound(_)) => break lost(context),
@@ -26,8 +31,7 @@ pub async fn exit_of(context: &Context, id: &str, container: Option<&Container>,
                 tokio::time::sleep(backoff.fail()).await;
             }
         }
-    };
-    with_message(exit, container, log).await
+    }
 }
 
 /// Says why a Pod stays, if its container outlives SIGKILL.

@@ -29,7 +29,9 @@ impl Seen {
     fn look(&mut self, images: &[Image], used: &BTreeSet<String>, now: Timestamp) {
         self.images.retain(|id, _| images.iter().any(|image| image.id == *id));
         for image in images {
-            let (_, last) = self.images.entry(image.id.clone()).or_insert((now, now));
+            let (first, last) = self.images.entry(image.id.clone()).or_insert((now, now));
+            // After the clock was set back it would count as new for hours, and Pods would be evicted in its place.
+            *first = now.min(*first);
             if used.contains(&image.id) {
                 *last = now;
             }
@@ -191,5 +193,7 @@ mod tests {
         seen.look(&images, &used(&["used"]), at(300));
         assert_eq!(seen.candidates(&images, &used(&["used"]), at(310)), ["old", "newer"]);
         assert_eq!(seen.candidates(&images, &used(&[]), at(500)), ["old", "newer", "used", "young"]);
+        seen.look(&images, &used(&[]), at(-9000));
+        assert_eq!(seen.candidates(&images, &used(&[]), at(-8800)).len(), 4, "the clock was set back");
     }
 }

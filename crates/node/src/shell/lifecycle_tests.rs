@@ -217,3 +217,19 @@ async fn a_record_that_is_saved_after_its_pod_has_gone_goes_too() {
     house.stop_agent().await;
     assert!(!record.exists() && !draft.exists());
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn volumes_that_outlived_the_sandbox_of_an_ended_pod_are_removed() {
+    let mut house = House::new().await;
+    let pod = house.create("p", json!({"restartPolicy": "Never"})).await;
+    let ended = kube::api::Patch::Merge(json!({"status": {"phase": "Succeeded"}}));
+    house.api().patch_status("p", &Default::default(), &ended).await.unwrap();
+    let volumes = house.paths().volumes(pod.metadata.uid.as_ref().unwrap());
+    std::fs::create_dir_all(volumes.join("scratch")).unwrap();
+    house.start_agent();
+    while volumes.exists() {
+        tokio::task::yield_now().await;
+    }
+    house.stop_agent().await;
+    assert_eq!(phase(&house.api().get("p").await.unwrap()), "Succeeded");
+}

@@ -12,7 +12,7 @@ pub mod deletion;
 pub mod desired;
 pub mod disk;
 pub mod events;
-pub mod follow;
+pub(crate) mod follow;
 mod gate;
 pub mod handler;
 pub mod hook;

@@ -26,6 +26,8 @@ use crate::resolve::{ConfigError, Unmade};
 pub struct PodVolumes {
     /// Held while something is written. True: the Pod's files are being removed, and nobody may bring them back.
     gone: Mutex<bool>,
+    /// Is waited for without a thread, before `gone`: a Pod has up to 256 containers, and the pool far fewer threads.
+    turn: tokio::sync::Mutex<()>,
     /// Set when everything that `awaited` names was there.
     all_there: OnceCell<()>,
     /// Shared directories that were given to the Pod's group: once is enough.
@@ -80,6 +82,12 @@ impl PodVolumes {
         self.gone.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// `disk::work` for what takes the lock.
+    pub async fn work<T: Send + 'static>(self: &Arc<Self>, work: impl FnOnce(&Self) -> T + Send + 'static) -> Result<T, String> {
+        let (volumes, _turn) = (Arc::clone(self), self.turn.lock().await);
+        disk::work(move || work(&volumes)).await
+    }
+
     /// Makes what one container mounts. `files`: the Pod's directory in memory.
     pub fn make(&self, memory: &Memory, files: &Path, preparations: &[(String, Preparation)]) -> Result<(), Unmade> {
         let mut gone = self.lock();
@@ -126,8 +134,8 @@ impl PodVolumes {
             let from = Origin { pod, facts: &context.facts, sources: &fetched, taken: Taken::default() };
             let preparations = preparations(spec, &own, &from, &places)?;
             context.host_paths.answer(&preparations).await?;
-            let (volumes, memory) = (Arc::clone(self), context.memory.clone());
-            let made = disk::work(move || volumes.make(&memory, &places.files, &preparations));
+            let memory = context.memory.clone();
+            let made = self.work(move |volumes| volumes.make(&memory, &places.files, &preparations));
             made.await.map_err(ConfigError)??;
         }
         Ok(())

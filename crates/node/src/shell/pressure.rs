@@ -49,11 +49,13 @@ pub struct Keeper<'a> {
     state: State,
     /// The last Pod that was asked to leave, and when.
     leaving: Option<(String, Timestamp)>,
+    /// For one that leaves anyway, since the last eviction. On a busy node there is always another.
+    has_waited: bool,
 }
 
 impl<'a> Keeper<'a> {
     pub fn new(context: Arc<Context>, pods: Cache<Pod>, eviction: Eviction, images: &'a Collector) -> Self {
-        Keeper { context, pods, eviction, images, state: State::default(), leaving: None }
+        Keeper { context, pods, eviction, images, state: State::default(), leaving: None, has_waited: false }
     }
 
     /// Before the Node is announced: one that said that all is well would get Pods, and fail them.
@@ -81,7 +83,7 @@ impl<'a> Keeper<'a> {
     }
 
     async fn look(&mut self) {
-        let Some(scarce) = self.judge().await.scarce else { return };
+        let Some(scarce) = self.judge().await.scarce else { return self.has_waited = false };
         tracing::warn!(
             signal = scarce.signal.name(),
             available = scarce.observed.available,
@@ -89,6 +91,9 @@ impl<'a> Keeper<'a> {
             "the node is low on resources"
         );
         self.tell_node(EventType::Warning, "EvictionThresholdMet", format!("Attempting to reclaim {}", scarce.signal.resource()));
+        if self.leaving.is_none() && scarce.signal.is_disk() && !std::mem::replace(&mut self.has_waited, true) {
+            self.leaving = self.leaves_anyway().await.map(|uid| (uid, self.context.clock.now()));
+        }
         if self.is_leaving().await {
             return;
         }
@@ -119,6 +124,14 @@ impl<'a> Keeper<'a> {
         disk::work(move || signals::observe(&node, &images)).await.unwrap_or_default()
     }
 
+    /// A Pod whose volumes are about to go: it has just ended, or is over a limit of its own.
+    async fn leaves_anyway(&self) -> Option<String> {
+        let with_volumes = disk::names(self.context.paths.all_volumes()).await;
+        let is_asked = |uid: &String| self.context.evictions.borrow().contains_key(uid);
+        let leaving = |pod: Arc<Pod>| pod.metadata.uid.clone().filter(|uid| spec::has_ended(&pod) || is_asked(uid));
+        self.pods.list().into_iter().filter_map(leaving).find(|uid| with_volumes.contains(uid))
+    }
+
     /// Room of the last one may not be free yet: its containers are being ended, its volumes removed.
     async fn is_leaving(&mut self) -> bool {
         let Some((uid, since)) = &self.leaving else { return false };
@@ -126,7 +139,8 @@ impl<'a> Keeper<'a> {
         let volumes = self.context.paths.volumes(uid);
         let there = there || disk::work(move || volumes.exists()).await.unwrap_or(true);
         let waited = self.context.clock.now().duration_since(*since);
-        if there && waited < SignedDuration::from_secs(EVICTION_WAIT_SECONDS) {
+        // Either way: the clock may have been set back.
+        if there && waited.abs() < SignedDuration::from_secs(EVICTION_WAIT_SECONDS) {
             return true;
         }
         self.leaving = None;
@@ -163,6 +177,10 @@ impl<'a> Keeper<'a> {
         if self.remove_old_logs(scarce, all.iter().filter_map(|used| used.of(scarce.signal)).max().unwrap_or(0)).await {
             return;
         }
+        // Measuring may have taken minutes.
+        if self.judge().await.scarce.is_none_or(|now| now.signal != scarce.signal) {
+            return;
+        }
         let mut order: Vec<Candidate> = all.iter().map(|used| Candidate::new(&used.pod, scarce.signal, used.of(scarce.signal))).collect();
         ranking::order(&mut order);
         let first = order.first().and_then(|first| all.iter().find(|used| used.pod.metadata.uid.as_deref() == Some(first.uid.as_str())));
@@ -173,7 +191,7 @@ impl<'a> Keeper<'a> {
         let uid = used.pod.metadata.uid.clone().unwrap_or_default();
         let message = ranking::message(&used.pod, scarce, &used.shares(scarce.signal));
         self.context.evict(&uid, Evicted { message, by_pressure: true });
-        self.leaving = Some((uid, self.context.clock.now()));
+        (self.leaving, self.has_waited) = (Some((uid, self.context.clock.now())), false);
     }
 
     /// `largest`: the most that a Pod takes which runs. Out: whether any have gone.

@@ -66,20 +66,8 @@ pub async fn keep(context: Arc<Context>, mut updates: watch::Receiver<Option<Arc
     let soon = |due| earliest(due, period.and_then(|period| context.clock.now().checked_add(period).ok()));
     due = soon(due);
     loop {
-        tokio::select! {
-            biased;
-            changed = updates.changed() => {
-                if changed.is_err() {
-                    return;
-                }
-                let Some(new) = updates.borrow_and_update().clone() else { return };
-                let same = new.metadata.labels == pod.metadata.labels && new.metadata.annotations == pod.metadata.annotations;
-                pod = new;
-                if same {
-                    continue;
-                }
-            }
-            () = until(&*context.clock, due) => {}
+        if !wait(&*context.clock, due, &mut updates, &mut pod).await {
+            return;
         }
         match refresh(&context, &pod, &shared).await {
             Ok(next) => {
@@ -90,6 +78,26 @@ pub async fn keep(context: Arc<Context>, mut updates: watch::Receiver<Option<Arc
                 tracing::warn!(uid = pod.metadata.uid.as_deref(), error, "the files of a volume were not renewed; trying again");
                 due = context.clock.now().checked_add(backoff.fail()).ok();
             }
+        }
+    }
+}
+
+/// Until it is due, or labels or annotations change; `pod` follows meanwhile. False: it is gone.
+async fn wait(clock: &dyn Clock, due: Option<Timestamp>, updates: &mut watch::Receiver<Option<Arc<Pod>>>, pod: &mut Arc<Pod>) -> bool {
+    // One for all versions of the Pod: a new one would not know that the clock was set back.
+    let mut due = std::pin::pin!(until(clock, due));
+    loop {
+        tokio::select! {
+            biased;
+            changed = updates.changed() => {
+                let Some(new) = changed.ok().and_then(|()| updates.borrow_and_update().clone()) else { return false };
+                let same = new.metadata.labels == pod.metadata.labels && new.metadata.annotations == pod.metadata.annotations;
+                *pod = new;
+                if !same {
+                    return true;
+                }
+            }
+            () = &mut due => return true,
         }
     }
 }
@@ -138,8 +146,7 @@ async fn refresh_one(context: &Context, pod: &Pod, volume: &Volume, shared: &Arc
     let from = Origin { pod, facts: &context.facts, sources: &fetched, taken: volumes::Taken::default() };
     let files = volumes::api_files(volume, &from).map_err(|error| error.0)?;
     let group = pod.spec.as_ref().and_then(volumes::group);
-    let shared = Arc::clone(shared);
-    let written = disk::work(move || {
+    let written = shared.work(move |shared| {
         let gone = shared.lock();
         if *gone { Ok(()) } else { atomic_files::write(&path, &files, group) }
     });
@@ -206,5 +213,16 @@ mod tests {
         assert!(timeout(CLOCK_LOOK_PERIOD, &mut due).await.is_err());
         clock.0.store(0, Ordering::Relaxed);
         assert!(timeout(2 * CLOCK_LOOK_PERIOD, &mut due).await.is_ok(), "and is a reason to look");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_new_status_does_not_hide_that_the_clock_was_set_back() {
+        let (clock, mut pod) = (Shown(AtomicI64::new(20_000)), Arc::<Pod>::default());
+        let (versions, mut updates) = watch::channel(Some(pod.clone()));
+        let mut waiting = Box::pin(wait(&clock, Timestamp::from_second(23_000).ok(), &mut updates, &mut pod));
+        assert!(timeout(CLOCK_LOOK_PERIOD / 2, &mut waiting).await.is_err());
+        clock.0.store(10_000, Ordering::Relaxed);
+        versions.send_modify(|_| {});
+        assert_eq!(timeout(CLOCK_LOOK_PERIOD, waiting).await, Ok(true));
     }
 }

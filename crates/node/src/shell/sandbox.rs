@@ -13,7 +13,7 @@ use super::paths::uid_of_log_directory;
 use super::turns::Making;
 use super::withdrawal::Withdrawal;
 use super::{disk, events, records, volume};
-use crate::pod::observed::Observation;
+use crate::pod::observed::{Observation, Volumes};
 use crate::resolve::{dns, sandbox::sandbox_spec};
 
 /// Namespaces, network, cgroup.
@@ -55,6 +55,13 @@ pub async fn remove(context: &Context, uid: &str) -> Observation {
         return Observation::SandboxRemoveFailed { at: context.clock.now() };
     }
     Observation::SandboxRemoved
+}
+
+/// Those that containers write to. What stays is tried again with the sandbox.
+pub async fn remove_volumes(context: &Context, uid: &str) -> Observation {
+    let volumes = context.paths.volumes(uid);
+    let _ = disk::work(move || volume::remove_all(&volumes)).await;
+    Observation::Volumes(Volumes::Removed)
 }
 
 /// Volumes and the agent's record, at one go.

@@ -160,11 +160,11 @@ async fn try_start(
     }
     let (memory, files) = (context.memory.clone(), context.paths.files(uid));
     let is_quick = is_quick(pod_spec, &plan.preparations) && memory.is_ready();
-    let prepare = move || {
+    let prepare = move |volumes: &PodVolumes| {
         volumes.make(&memory, &files, &plan.preparations).map_err(refusal)?;
         super::mount_points::make(&plan.mounts, &files).map_err(|error| create(format!("make a place for a volume in another: {error}")))
     };
-    if is_quick { prepare() } else { disk::work(prepare).await.map_err(create)? }?;
+    if is_quick { prepare(&volumes) } else { volumes.work(prepare).await.map_err(create)? }?;
     let specification = ContainerSpec { sees_processes_of, ..specification };
     let started = context.turns.make(pod, Making::Container, withdrawal.unless(context.runtime.start_container(&specification)));
     started.await.ok_or((WITHDRAWN, String::new()))?.map_err(|error| match error {

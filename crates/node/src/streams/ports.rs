@@ -9,10 +9,14 @@ use bytes::{Bytes, BytesMut};
 use piecework_runtime::{Duplex, Error, Runtime, pod_side};
 use piecework_streaming::{Incoming, Outgoing, PortConnection, PortForward};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, ReadHalf, WriteHalf};
+use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use crate::limits::{PORT_LINGER, STREAM_READ_BYTES};
+use crate::limits::{FORWARDED_CONNECTIONS, PORT_LINGER, STREAM_READ_BYTES};
+
+/// Of the process, as its file descriptors are.
+static PLACES: Semaphore = Semaphore::const_new(FORWARDED_CONNECTIONS);
 
 /// Whose ports.
 pub struct Target {
@@ -81,7 +85,11 @@ struct Vanished;
 
 async fn one(target: Arc<Target>, wanted: PortConnection) -> Result<(), Vanished> {
     let PortConnection { port, incoming, outgoing, error, reset } = wanted;
-    let dialled = target.dial(port).await;
+    let place = PLACES.try_acquire();
+    let dialled = match &place {
+        Ok(_) => target.dial(port).await,
+        Err(_) => Err(Error::Failed(format!("this node forwards {FORWARDED_CONNECTIONS} connections already"))),
+    };
     let vanished = matches!(dialled, Err(Error::NotFound(_)));
     match dialled {
         Ok(socket) => {

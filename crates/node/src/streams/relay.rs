@@ -13,7 +13,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::watch;
 use tokio::time::sleep;
 
-use crate::limits::{EXEC_OUTPUT_GRACE, STREAM_READ_BYTES};
+use crate::limits::{EXEC_OUTPUT_GRACE, LEFT_INPUT_PATIENCE, STREAM_READ_BYTES};
 
 /// What becomes of a process whose client has left.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -42,6 +42,11 @@ pub async fn relay(client: RemoteCommand, process: Process, command: Vec<String>
     let (ended, has_ended) = watch::channel(false);
     let mut outputs = Some(Box::pin(async { tokio::join!(copy_out(output, stdout, &has_ended), copy_out(errors, stderr, &has_ended)) }));
     let mut gone = Box::pin(last_word.gone());
+    let left = last_word.gone();
+    let mut left_long_ago = Box::pin(async {
+        left.await;
+        sleep(LEFT_INPUT_PATIENCE).await;
+    });
     let mut last_word: Option<LastWord> = Some(last_word);
     let code = loop {
         tokio::select! {
@@ -56,6 +61,7 @@ pub async fn relay(client: RemoteCommand, process: Process, command: Vec<String>
                 outputs = None;
             }
             _ = OptionFuture::from(input.as_mut()), if input.is_some() => input = None,
+            () = &mut left_long_ago => return,
             () = &mut sizes => {}
         }
         if ends_with_input && input.is_none() {
@@ -164,6 +170,14 @@ mod tests {
             let (_, command) = sent_input(false).await;
             tokio::time::timeout(std::time::Duration::from_secs(3600), feed_a_program_that_never_ends(command, leaving)).await.unwrap();
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn input_that_is_never_read_is_given_up() {
+        let (_, command) = sent_input(false).await;
+        let (input, _program) = tokio::io::duplex(10);
+        let process = Process { stdin: Some(Box::new(input)), stdout: None, stderr: None, terminal: None, exit: Box::pin(pending()) };
+        tokio::time::timeout(2 * LEFT_INPUT_PATIENCE, relay(command, process, Vec::new(), Leaving::GoesOn)).await.unwrap();
     }
 
     /// So GitLab's runner gives a container each stage of a build, and waits for the answer before it goes on.

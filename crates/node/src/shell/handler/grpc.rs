@@ -6,12 +6,14 @@
 //! SERVING).
 
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, PoisonError, Weak};
 
 use bytes::{Bytes, BytesMut};
 use http_body_util::{BodyExt, Full, Limited};
-use hyper::{HeaderMap, Request};
-use hyper_util::rt::{TokioExecutor, TokioIo};
+use hyper::{HeaderMap, Request, rt::Executor};
+use hyper_util::rt::TokioIo;
 use percent_encoding::percent_decode;
+use tokio::task::JoinSet;
 
 use super::http::Purpose;
 use super::{Answered, Failure, authority, tcp};
@@ -43,6 +45,18 @@ const CODES: [&str; 17] = [
 ];
 const UNIMPLEMENTED: usize = 12;
 
+/// For tasks that end with the probe. Left alone they wait until the container has read all that is for it, which it need never do.
+#[derive(Clone)]
+struct Scoped(Weak<Mutex<JoinSet<()>>>);
+
+impl<F: Future + Send + 'static> Executor<F> for Scoped {
+    fn execute(&self, task: F) {
+        if let Some(tasks) = self.0.upgrade() {
+            tasks.lock().unwrap_or_else(PoisonError::into_inner).spawn(async { drop(task.await) });
+        }
+    }
+}
+
 /// Success when the service is SERVING. `connected` becomes true on the way; until then it tries again, without end: the caller limits the
 /// time.
 pub async fn check(host: &str, port: u16, service: &str, connected: &AtomicBool) -> Answered {
@@ -56,10 +70,11 @@ pub async fn check(host: &str, port: u16, service: &str, connected: &AtomicBool)
     };
     connected.store(true, Ordering::Relaxed);
     let answered = |error: &dyn std::fmt::Display| Failure::Answered(format!("error: health rpc probe failed: {error}"));
+    let tasks = Arc::default();
+    let executor = Scoped(Arc::downgrade(&tasks));
     let (mut sender, connection) =
-        hyper::client::conn::http2::handshake(TokioExecutor::new(), TokioIo::new(stream)).await.map_err(|error| answered(&error))?;
-    // Ends when the sender is dropped.
-    tokio::spawn(connection);
+        hyper::client::conn::http2::handshake(executor.clone(), TokioIo::new(stream)).await.map_err(|error| answered(&error))?;
+    executor.execute(connection);
     let request = Request::post(format!("http://{place}/grpc.health.v1.Health/Check"))
         .header("content-type", "application/grpc")
         .header("te", "trailers")
@@ -134,6 +149,7 @@ fn status(framed: &[u8]) -> Option<u64> {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use hyper::header::{HeaderName, HeaderValue};
+    use hyper_util::rt::TokioExecutor;
 
     use super::*;
 

@@ -20,7 +20,7 @@ use super::Worker;
 use super::take::{Done, Write};
 use crate::limits::END_SHOWN_PATIENCE;
 use crate::pod::attempt::{AttemptState, Hook};
-use crate::pod::observed::{Observation, Sandbox};
+use crate::pod::observed::{Observation, Sandbox, Volumes};
 use crate::pod::outcome::{self, Stop};
 use crate::pod::probe::{Answer, may_fail};
 use crate::pod::record::Record;
@@ -101,6 +101,9 @@ impl Worker {
             (PodAction::BeginStop, pod) => {
                 if let Some(pod) = pod.filter(|pod| outcome::stop(pod, &self.observed, now) == Some(Stop::Deadline)) {
                     events::past_deadline(&context, &pod);
+                    if pod.spec.as_ref().and_then(|pod_spec| outcome::natural_ending(pod_spec, &self.observed)).is_none() {
+                        self.observed.apply(Observation::CutShort);
+                    }
                 }
                 self.observed.apply(Observation::StopBegan { at: now });
             }
@@ -122,6 +125,10 @@ impl Worker {
             }
             (PodAction::Terminate { container, attempt, id }, _) => self.send_signal(Signal::Polite, container, attempt, id, instant),
             (PodAction::Kill { container, attempt, id }, _) => self.send_signal(Signal::Kill, container, attempt, id, instant),
+            (PodAction::RemoveVolumes, _) => {
+                self.observed.apply(Observation::Volumes(Volumes::Removing));
+                self.make(async move { sandbox::remove_volumes(&context, &uid).await });
+            }
             (PodAction::RemoveSandbox, _) => {
                 self.observed.apply(Observation::SandboxRemoving);
                 *self.volumes.lock() = true;

@@ -84,6 +84,8 @@ pub enum End {
 #[derive(Default)]
 pub struct Remains {
     pub sandbox: Option<SandboxStatus>,
+    /// Volumes or a record.
+    pub has_files: bool,
     pub record: Record,
 }
 
@@ -98,6 +100,10 @@ impl Worker {
     ) -> Self {
         let first = updates.borrow().clone();
         let mut observed = join(first.as_deref(), remains.sandbox.as_ref(), &remains.record, context.clock.now());
+        if remains.has_files && remains.sandbox.is_none() && first.as_deref().is_some_and(spec::has_ended) {
+            // The removal was cut off between the two.
+            observed.sandbox = Sandbox::RemoveFailed { failures: 1, at: jiff::Timestamp::UNIX_EPOCH };
+        }
         if let Some(address) = context.facts.host_ip {
             observed.host_ip = address;
         }
@@ -219,8 +225,12 @@ impl Worker {
         let asked = self.evictions.borrow_and_update().get(&self.uid).cloned();
         let (Some(evicted), Some(pod)) = (asked, self.desired.newest()) else { return };
         if self.observed.evicted.is_none() && !spec::has_ended(&pod) {
-            events::warning(&self.context, &pod, None, "Evicted", evicted.message.clone());
-            self.observed.apply(Observation::Evicted(evicted));
+            for observation in outcome::on_eviction(&pod, &self.observed, evicted) {
+                if let Observation::Evicted(evicted) = &observation {
+                    events::warning(&self.context, &pod, None, "Evicted", evicted.message.clone());
+                }
+                self.observed.apply(observation);
+            }
         }
     }
 
