@@ -103,6 +103,11 @@ fn hex_of(digest: &str) -> Result<&str, Error> {
         .ok_or_else(|| Error::Invalid(format!("{digest:?} is not a sha256 digest")))
 }
 
+/// Whether what was read is lost or wrong. Other faults of a disk may pass.
+pub fn is_damage(error: &Error) -> bool {
+    !matches!(error, Error::Io { source, .. } if source.kind() != io::ErrorKind::NotFound)
+}
+
 /// Makes the names in it durable.
 fn sync_directory(path: &Path) -> Result<(), Error> {
     File::open(path).and_then(|directory| directory.sync_all()).map_err(|e| Error::io(format!("flush {}", path.display()), e))
@@ -231,9 +236,9 @@ impl Content {
         }
         let actual = format!("sha256:{}", hex::encode(Sha256::digest(&bytes)));
         if actual != digest {
-            return Err(Error::Invalid(format!(
-                "digest mismatch: the blob {digest} in the store is {actual}; remove the image and get it again"
-            )));
+            // Or whoever gets the image again would keep it, for its size.
+            let _ = fs::remove_file(&path);
+            return Err(Error::Invalid(format!("digest mismatch: the blob {digest} in the store is {actual}; get the image again")));
         }
         Ok(bytes)
     }
@@ -277,7 +282,7 @@ impl Content {
         let mut lower: Vec<PathBuf> = Vec::new();
         for ((layer, diff_id), places) in manifest.layers.iter().zip(diff_ids).zip(self.layer_places(diff_ids)?) {
             let new = staged.iter().find(|(_, target)| places.contains(target)).map(|(directory, _)| directory.path());
-            let old = || places.iter().map(PathBuf::as_path).find(|place| place.exists());
+            let old = || places.iter().map(PathBuf::as_path).find(|place| place.join(LAYER_FILES).is_dir());
             let there = new.or_else(old).map(|place| place.join(LAYER_FILES));
             let files = match there {
                 Some(files) => files,
@@ -393,6 +398,14 @@ impl Content {
         Ok(Image { id: manifest.config.digest, references, digests, size_bytes, layers, config: configuration.image_config(), pulled })
     }
 
+    /// Makes room without any: an image that is there needs only the unpacked ones.
+    pub fn remove_packed_layers(&self, manifest: &str) {
+        let layers = self.manifest(manifest).map(|(manifest, _)| manifest.layers).unwrap_or_default();
+        for path in layers.iter().filter_map(|layer| self.blob_path(&layer.digest).ok()) {
+            let _ = fs::remove_file(path);
+        }
+    }
+
     /// Removes blobs and layers that no reference reaches, except what a container has locked: that goes with a later collection. Waits
     /// until nobody is adding.
     pub fn collect_garbage(&self) -> Result<(), Error> {
@@ -420,9 +433,7 @@ impl Content {
             let (manifest, configuration) = match self.manifest(&named.manifest) {
                 Ok(found) => found,
                 // That may pass, and an imported image cannot be had again.
-                Err(Error::Io { context, source }) if source.kind() != std::io::ErrorKind::NotFound => {
-                    return Err(Error::io(context, source));
-                }
+                Err(error) if !is_damage(&error) => return Err(error),
                 // One that is damaged reaches nothing; what it had is rubbish.
                 Err(_) => continue,
             };
@@ -450,14 +461,15 @@ impl Content {
                 if layer.as_ref().is_some_and(|layer| layer.try_lock().is_err()) {
                     continue;
                 }
-                // Away from its name first: a crash in the middle must not leave half a layer under it.
-                let condemned = self.temporary_directory()?;
-                let grave = condemned.path().join("x");
+                // Away from its name first: a crash in the middle must not leave half a layer under it. Nothing is made for that: the
+                // disk may be full.
+                let grave = self.root.join("tmp").join(entry.file_name());
+                let _ = piecework_removal::remove_tree(&grave);
                 fs::rename(entry.path(), &grave).map_err(|e| Error::io(format!("remove {}", entry.path().display()), e))?;
                 if layer.is_some() {
                     sync_directory(&directory)?;
                 }
-                piecework_removal::remove_tree(condemned.path()).map_err(|e| Error::io("remove unreferenced content", e))?;
+                piecework_removal::remove_tree(&grave).map_err(|e| Error::io("remove unreferenced content", e))?;
                 removed += 1;
             }
         }

@@ -205,21 +205,24 @@ impl ImageStore {
         .await
     }
 
-    /// By reference (normalised first) or id.
+    /// By reference (normalised first) or id. One that is damaged and can be pulled again is not there.
     pub async fn get(&self, reference: &str) -> Result<Option<Image>, Error> {
         if host::is_named(reference) {
             return Ok(self.host.as_ref().map(|host| host.image()));
         }
         let stamp = self.content.stamp();
-        if let Some(image) = self.known.get(stamp, reference) {
+        if let Some(image) = self.known.get(stamp, reference).filter(|image| image.layers.iter().all(|layer| layer.is_dir())) {
             return Ok(Some(image));
         }
         let (content, wanted) = (self.content.clone(), reference.to_string());
         let found = pull::reading(move || {
             let index = content.references()?;
-            match find(&content, &index, &wanted)?.first() {
-                Some(manifest) => content.image(manifest, &index).map(Some),
-                None => Ok(None),
+            let Some(manifest) = find(&content, &index, &wanted)?.into_iter().next() else { return Ok(None) };
+            // The name of an imported one must not go to whatever a registry has by that name.
+            let is_pulled = index.references.values().all(|named| named.pulled || named.manifest != manifest);
+            match content.image(&manifest, &index) {
+                Err(error) if is_pulled && content::is_damage(&error) => Ok(None),
+                found => found.map(Some),
             }
         })
         .await?;
@@ -231,35 +234,18 @@ impl ImageStore {
 
     /// Removes a reference, or all references of an id, and the content nobody names any more. Waits for all pulls and imports.
     pub async fn remove(&self, reference: &str) -> Result<(), Error> {
-        self.forget(reference).await?;
-        let content = self.content.clone();
-        pull::blocking(move || content.collect_garbage()).await
+        let (content, wanted) = (self.content.clone(), reference.to_string());
+        pull::blocking(move || forget(&content, &wanted).and_then(|()| content.collect_garbage())).await
     }
 
     /// The same, unless somebody pulls or imports: then nothing happens. Returns whether it is gone.
     pub async fn remove_if_idle(&self, reference: &str) -> Result<bool, Error> {
-        let content = self.content.clone();
-        let Some(alone) = pull::blocking(move || content.alone()).await? else { return Ok(false) };
-        self.forget(reference).await?;
-        let content = self.content.clone();
-        pull::blocking(move || content.remove_unreachable(&alone)).await.map(|_| true)
-    }
-
-    async fn forget(&self, reference: &str) -> Result<(), Error> {
         let (content, wanted) = (self.content.clone(), reference.to_string());
+        // On one thread: pulls that wait for the lock may have all others.
         pull::blocking(move || {
-            let index = content.references()?;
-            let manifests = find(&content, &index, &wanted)?;
-            if manifests.is_empty() {
-                return Err(Error::NotFound(wanted));
-            }
-            let name = Reference::parse(&wanted).map(|r| r.to_string()).unwrap_or_default();
-            content.change_references(|index| {
-                if index.references.remove(&name).is_none() {
-                    index.references.retain(|_, named| !manifests.contains(&named.manifest));
-                }
-                true
-            })
+            let Some(alone) = content.alone()? else { return Ok(false) };
+            forget(&content, &wanted)?;
+            content.remove_unreachable(&alone).map(|_| true)
         })
         .await
     }
@@ -302,6 +288,30 @@ impl ImageStore {
             }
         };
         shared.await.map_err(|error| error.repeat())
+    }
+}
+
+/// Takes a reference, or all of an id, out of the index.
+fn forget(content: &Content, wanted: &str) -> Result<(), Error> {
+    let index = content.references()?;
+    let manifests = find(content, &index, wanted)?;
+    if manifests.is_empty() {
+        return Err(Error::NotFound(wanted.to_owned()));
+    }
+    let name = Reference::parse(wanted).map(|r| r.to_string()).unwrap_or_default();
+    let change = |index: &mut content::ReferenceIndex| {
+        if index.references.remove(&name).is_none() {
+            index.references.retain(|_, named| !manifests.contains(&named.manifest));
+        }
+        true
+    };
+    match content.change_references(change) {
+        // The new index needs room, too.
+        Err(Error::Io { source, .. }) if source.kind() == std::io::ErrorKind::StorageFull => {
+            manifests.iter().for_each(|manifest| content.remove_packed_layers(manifest));
+            content.change_references(change)
+        }
+        changed => changed,
     }
 }
 

@@ -224,6 +224,27 @@ async fn what_a_tag_leaves_behind_when_it_moves_can_go() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn what_is_damaged_is_not_there_until_it_was_pulled_again() {
+    let work = tempfile::tempdir().unwrap();
+    let (source, root) = (work.path().join("l"), work.path().join("store"));
+    let manifest = layout(&source, None, &[layer(&[file("etc/one", "1")])], Compression::Gzip);
+    let (address, _) = server(&source, manifest, Box::new(|_: &str, _| ("", Vec::new(), WHOLE)));
+    let (store, reference) = (ImageStore::open(&root).unwrap(), format!("{address}/a:1"));
+    let image = store.pull(&reference).await.unwrap();
+    assert!(store.get(&reference).await.unwrap().is_some());
+    std::fs::remove_dir_all(&image.layers[0]).unwrap();
+    assert!(store.get(&reference).await.unwrap().is_none());
+    store.pull(&reference).await.unwrap();
+    assert!(image.layers[0].join("etc/one").exists());
+
+    let configuration = store.content.blob_path(&image.id).unwrap();
+    std::fs::write(&configuration, vec![0; std::fs::read(&configuration).unwrap().len()]).unwrap();
+    let store = ImageStore::open(&root).unwrap();
+    assert!(store.get(&reference).await.unwrap().is_none());
+    assert_eq!(store.pull(&reference).await.unwrap().id, image.id);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn refusals_are_told() {
     let work = tempfile::tempdir().unwrap();
     let source = work.path().join("l");
