@@ -42,7 +42,6 @@ pub fn before_sleep() {
     thread_local! {
         static LAST: Cell<Option<Look>> = const { Cell::new(None) };
     }
-    allocator::thread_rests();
     let at = Instant::now();
     let last = LAST.get();
     if last.is_some_and(|last| at.duration_since(last.at) < LOOK_INTERVAL) {

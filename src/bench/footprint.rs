@@ -44,6 +44,8 @@ pub async fn run(fleet: &Fleet, options: &JobsOptions) -> anyhow::Result<Vec<Fig
 
 /// All of it, and without the program's code, of which the kernel maps more on one day than on another.
 fn memory(what: &str, when: &str) -> [Figure; 2] {
+    // This thread was the clients', and is none of those that do this by themselves.
+    crate::allocator::collect();
     [("memory", "VmRSS"), ("memory without code", "RssAnon")]
         .map(|(name, field)| Figure::new(format!("{what}: {name} {when}"), resident_mebibytes(field), "MiB"))
 }

@@ -49,7 +49,12 @@ impl StorePlan {
 
     /// `state`: the directory of an embedded store's own.
     pub async fn open(self, state: &Path) -> anyhow::Result<Arc<dyn Store>> {
-        let embedded = |synced| EmbeddedStore::open(&state.join("store"), EmbeddedOptions { synced, ..EmbeddedOptions::default() });
+        let embedded = |synced| {
+            EmbeddedStore::open(
+                &state.join("store"),
+                EmbeddedOptions { synced, before_sleep: crate::idle_memory::before_sleep, ..EmbeddedOptions::default() },
+            )
+        };
         let store: Arc<dyn Store> = match self {
             StorePlan::Embedded => {
                 superseded::refuse(state)?;

@@ -241,6 +241,11 @@ impl<K: Resource> Contents<K> {
         for index in self.indexes.values_mut() {
             index.remove(key, &old);
         }
+        if self.objects.is_empty() {
+            // A map that was emptied keeps its last node, and with it a page of the busy time.
+            self.objects.clear();
+            self.indexes.values_mut().for_each(|index| index.keys.clear());
+        }
         Some(old)
     }
 }
