@@ -27,7 +27,7 @@ pub async fn main(options: AgentOptions) -> anyhow::Result<()> {
     piecework_runtime::check_privileges()?;
     let state = data_directory::prepare(options.data_dir.clone())?;
     let server = Server::parse(&options.server).map_err(anyhow::Error::msg).context("--server")?;
-    let name = options.node_name.clone().or_else(|| node_directory::kept_name(&state)).unwrap_or_else(node_name);
+    let name = options.node_name.clone().or(node_directory::kept_name(&state)?).unwrap_or_else(node_name);
     let clock: Arc<dyn Clock> = Arc::new(SystemClock);
     // Before anything is asked of the server: two agents in one directory would be one node twice.
     let _lock = node_directory::lock(&state).await?;

@@ -43,7 +43,7 @@ impl Ephemeral {
     }
 
     pub fn remove(self) -> anyhow::Result<()> {
-        piecework_removal::remove_tree(self.path()).context("remove the ephemeral server's directory")
+        remove_files(self.path()).context("remove the ephemeral server's directory")
     }
 }
 
@@ -79,8 +79,15 @@ async fn remove(directory: &Path) -> anyhow::Result<()> {
     }
     piecework_images::host::HostImage::unmount(&crate::data_directory::host_image(directory))?;
     piecework_node::remove_volumes(&directory.join("node"))?;
-    piecework_removal::remove_tree(directory)?;
-    Ok(())
+    Ok(remove_files(directory)?)
+}
+
+/// The lock last: without it nobody would collect the rest.
+fn remove_files(directory: &Path) -> std::io::Result<()> {
+    for entry in fs::read_dir(directory)?.collect::<std::io::Result<Vec<_>>>()?.iter().filter(|entry| entry.file_name() != LOCK) {
+        piecework_removal::remove_tree(&entry.path())?;
+    }
+    piecework_removal::remove_tree(directory)
 }
 
 #[cfg(test)]

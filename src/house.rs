@@ -103,7 +103,11 @@ impl House {
         let kubeconfig = plan.state.join("kubeconfig");
         let mut access = KubeconfigFile::new(pki.clone(), kubeconfig.clone(), address.to_string(), ADMINISTRATOR);
         let time = system_clock();
-        access.renew(time())?;
+        match access.renew(time()) {
+            // On a full disk only a server that runs makes room. It tries again.
+            Err(error) if kubeconfig.exists() => tracing::warn!(%error, "{} stays as it was for now", kubeconfig.display()),
+            renewed => drop(renewed?),
+        }
 
         let (stop_api, api_stopped) = watch::channel(false);
         let (stop_agent, agent_stopped) = watch::channel(false);

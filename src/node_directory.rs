@@ -5,6 +5,7 @@
 
 use std::{
     fs::{self, File, TryLockError},
+    io::ErrorKind,
     path::Path,
     time::Duration,
 };
@@ -23,9 +24,9 @@ const AGENT_LOCK_RETRIES: u32 = 40;
 const AGENT_LOCK_RETRY_DELAY: Duration = Duration::from_millis(25);
 
 /// The name that the node had, while Pods, volumes or its certificates depend on it. Host names change.
-pub fn kept_name(state: &Path) -> Option<String> {
+pub fn kept_name(state: &Path) -> anyhow::Result<Option<String>> {
     let is_needed = has_pods(state) || ["volumes", "node-identity"].iter().any(|name| has_entries(&state.join(name)));
-    recorded(state).lines().next().filter(|_| is_needed).map(str::to_owned)
+    Ok(recorded(state)?.lines().next().filter(|_| is_needed).map(str::to_owned))
 }
 
 /// Whose Pods those in a directory are.
@@ -51,7 +52,7 @@ impl Owner<'_> {
 /// # Errors
 /// One line that says whose the directory is, and what to do.
 pub fn check(state: &Path, owner: &Owner<'_>) -> anyhow::Result<()> {
-    let whose = match recorded(state).lines().collect::<Vec<_>>()[..] {
+    let whose = match recorded(state)?.lines().collect::<Vec<_>>()[..] {
         [node, ..] if node != owner.node => Some(format!("the node {node}: start with --node-name {node}")),
         [_, cluster, _] if cluster != owner.cluster => Some("another cluster: start as before (--store, --etcd-prefix)".to_owned()),
         [_, _, other] if other != owner.runtime(state) => {
@@ -70,7 +71,7 @@ pub fn claim(state: &Path, owner: &Owner<'_>) -> anyhow::Result<()> {
     check(state, owner)?;
     let (path, text) = (state.join(OWNER), format!("{}\n{}\n{}\n", owner.node, owner.cluster, owner.runtime(state)));
     // Not synced, as every `piecework run` comes here: without it the next start only checks less.
-    if recorded(state) != text
+    if recorded(state)? != text
         && let Err(error) = fs::write(&path, text)
     {
         tracing::warn!(%error, "{} was not written", path.display());
@@ -79,8 +80,13 @@ pub fn claim(state: &Path, owner: &Owner<'_>) -> anyhow::Result<()> {
 }
 
 /// Empty also where a loss of power has left half of it, or zeros.
-fn recorded(state: &Path) -> String {
-    fs::read_to_string(state.join(OWNER)).ok().filter(|text| text.ends_with('\n') && text.lines().count() == 3).unwrap_or_default()
+fn recorded(state: &Path) -> anyhow::Result<String> {
+    let path = state.join(OWNER);
+    match fs::read_to_string(&path) {
+        Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::InvalidData) => Ok(String::new()),
+        Err(error) => Err(error).with_context(|| format!("read {}", path.display())),
+        Ok(text) => Ok(Some(text).filter(|text| text.ends_with('\n') && text.lines().count() == 3).unwrap_or_default()),
+    }
 }
 
 /// Makes the directory this process's for as long as the file is open.
@@ -105,8 +111,9 @@ fn has_pods(state: &Path) -> bool {
     has_entries(&state.join("node").join("logs"))
 }
 
+/// One that cannot be read may have.
 fn has_entries(directory: &Path) -> bool {
-    fs::read_dir(directory).is_ok_and(|mut entries| entries.next().is_some())
+    fs::read_dir(directory).map_or_else(|error| error.kind() != ErrorKind::NotFound, |mut entries| entries.next().is_some())
 }
 
 #[cfg(test)]
@@ -129,16 +136,19 @@ mod tests {
         let (state, own, cri) = (directory.path(), RuntimeChoice::Own, RuntimeChoice::Cri("/s".into()));
         let claimed = |node, cluster, runtime| claim(state, &Owner { node, cluster, runtime }).map_err(|error| error.to_string());
         claimed("a", "1", &cri).unwrap();
-        assert_eq!(kept_name(state), None);
+        assert_eq!(kept_name(state).unwrap(), None);
         claimed("b", "", &own).unwrap();
 
         fs::create_dir_all(state.join("node/logs/default_p_uid")).unwrap();
-        assert_eq!(kept_name(state).as_deref(), Some("b"));
+        assert_eq!(kept_name(state).unwrap().as_deref(), Some("b"));
         assert!(claimed("a", "", &own).unwrap_err().contains("--node-name b"));
         assert!(claimed("b", "1", &own).unwrap_err().contains("another cluster"));
         assert!(claimed("b", "", &cri).unwrap_err().contains("another runtime (embedded)"));
         claimed("b", "", &own).unwrap();
         fs::write(state.join(OWNER), [0; 4]).unwrap();
         claimed("a", "1", &cri).unwrap();
+        fs::remove_file(state.join(OWNER)).unwrap();
+        fs::create_dir(state.join(OWNER)).unwrap();
+        assert!(claimed("b", "", &own).unwrap_err().starts_with("read "));
     }
 }

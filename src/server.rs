@@ -18,7 +18,7 @@ pub async fn main(options: ServerOptions) -> anyhow::Result<()> {
     let mut shutdown = signals::shutdown()?;
     let state = data_directory::prepare(options.data_dir)?;
     let store = options.store.plan("")?;
-    let kept = crate::node_directory::kept_name(&state).filter(|_| !options.no_agent);
+    let kept = crate::node_directory::kept_name(&state)?.filter(|_| !options.no_agent);
     let name = options.node_name.or(kept).unwrap_or_else(node_name);
     let plan = Plan {
         images: state.join("images"),

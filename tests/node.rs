@@ -17,7 +17,7 @@ use fixture::{Kubectl, PIECEWORK, Server, is_root, newest_kubectl, objects::obje
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use serde_json::Value;
 
-/// A filesystem in memory; it goes with this value.
+/// A filesystem in memory or in a file; it goes with this value.
 struct SmallDisk(PathBuf);
 
 impl SmallDisk {
@@ -25,6 +25,14 @@ impl SmallDisk {
         fs::create_dir(&path).unwrap();
         mount(Some("small-disk"), &path, Some("tmpfs"), MsFlags::empty(), Some(options)).unwrap();
         SmallDisk(path)
+    }
+
+    /// None: this machine mounts no files.
+    fn ext4(path: PathBuf, size: &str) -> Option<Self> {
+        let file = path.with_extension("ext4");
+        fs::create_dir(&path).unwrap();
+        assert!(Command::new("mke2fs").args(["-q", "-t", "ext4"]).arg(&file).arg(size).output().unwrap().status.success());
+        Command::new("mount").args(["-o", "loop"]).args([&file, &path]).status().unwrap().success().then(|| SmallDisk(path))
     }
 }
 
@@ -34,8 +42,7 @@ impl Drop for SmallDisk {
     }
 }
 
-/// Of two Pods the one that fills the disk, to the last byte, is evicted, and its Job goes on when there is room again. What is in its
-/// volume goes only after its end was stored, on the same disk.
+/// Of two Pods the one that fills the disk, to the last byte, is evicted, and its Job goes on when there is room again.
 #[test]
 fn a_full_disk() {
     if !is_root() {
@@ -150,6 +157,32 @@ fn a_disk_without_any_room() {
     assert_eq!(String::from_utf8_lossy(&heard.stdout), "alive\n");
     fs::remove_file(&filling).unwrap();
     k.wait("condition=complete", "job/late");
+    server.stop();
+}
+
+/// Only a server that runs can make room.
+#[test]
+fn a_server_that_was_killed_starts_on_a_full_disk() {
+    let directory = tempfile::Builder::new().prefix("piecework-test-").tempdir().unwrap();
+    let Some(disk) = is_root().then(|| SmallDisk::ext4(directory.path().join("data"), "200m")).flatten() else {
+        eprintln!("skipped: a disk of its own needs root and a loop device");
+        return;
+    };
+    let mut server = Server::start_in(&disk.0, &[]);
+    let k = Kubectl::new(&newest_kubectl(), &server, "restart");
+    k.ok(&["create", "configmap", "old"]);
+    server.kill();
+    // Large files leave a few blocks.
+    for (number, bytes) in (0..).zip(std::iter::successors(Some(1 << 20), |bytes| Some((bytes / 2).max(1024)))) {
+        let mut file = fs::File::create(disk.0.join(format!("filling-{number}"))).unwrap();
+        while std::io::Write::write_all(&mut file, &vec![0; bytes]).and_then(|()| file.sync_data()).is_ok() {}
+        if file.metadata().unwrap().len() == 0 && bytes == 1024 {
+            break;
+        }
+    }
+    let mut server = Server::start_at(&disk.0, server.url.trim_start_matches("https://"), &[]);
+    k.ok(&["delete", "configmap", "old"]);
+    assert!(fs::read_to_string(disk.0.with_extension("log")).unwrap().contains("No space left"));
     server.stop();
 }
 

@@ -27,7 +27,7 @@ pub fn mark(state: &Path) -> anyhow::Result<()> {
 /// One line that says what to do.
 pub fn refuse(state: &Path) -> anyhow::Result<()> {
     let mark = mark_of(state);
-    if mark.exists() {
+    if mark.try_exists().with_context(|| format!("look for {}", mark.display()))? {
         bail!(
             "the server of {} has gone on with etcd (--store; `etcdctl snapshot save`), so the store there is old; to use it all the same, remove {}",
             state.display(),

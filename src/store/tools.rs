@@ -50,7 +50,7 @@ async fn copy_store(options: CopyOptions) -> anyhow::Result<()> {
     for place in [&options.from, &options.to] {
         let StorePlace::Embedded(directory) = place else { continue };
         let pki = directory.join("pki");
-        if pki.join("pki/ca.crt").exists() || !to.list("/pki/", None, 1, None).await?.entries.is_empty() {
+        if pki.join("pki/ca.crt").try_exists().unwrap_or(true) || !to.list("/pki/", None, 1, None).await?.entries.is_empty() {
             Pki::open_shared(&pki, &*to).await?;
         }
     }
@@ -75,8 +75,9 @@ async fn open(place: &StorePlace, flags: &EtcdFlags, new_above: Option<u64>) -> 
     })
 }
 
+/// One that cannot be looked at may.
 pub(super) fn holds_store(directory: &Path) -> bool {
-    directory.join("store").join(embedded::DATABASE_FILE).exists()
+    directory.join("store").join(embedded::DATABASE_FILE).try_exists().unwrap_or(true)
 }
 
 fn directory_of(given: Option<PathBuf>) -> anyhow::Result<PathBuf> {

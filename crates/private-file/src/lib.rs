@@ -9,9 +9,12 @@ use std::{
     path::Path,
 };
 
-/// Makes the directory and what is missing above it, or narrows the mode of one that is there.
+/// Makes the directory and what is missing above it, or narrows the mode of one that is there. What was made is on the disk.
 pub fn make_directory(path: &Path) -> io::Result<()> {
+    let path = &std::path::absolute(path)?;
+    let missing = path.ancestors().take_while(|directory| !directory.exists()).count();
     DirBuilder::new().recursive(true).mode(0o700).create(path)?;
+    path.ancestors().skip(1).take(missing).try_for_each(sync_directory)?;
     fs::set_permissions(path, Permissions::from_mode(0o700))
 }
 
@@ -33,8 +36,12 @@ pub fn write(path: &Path, text: &str) -> io::Result<()> {
     file.write_all(text.as_bytes())?;
     file.sync_all()?;
     fs::rename(&temporary, path)?;
+    sync_directory(&path.with_file_name("."))
+}
+
+fn sync_directory(path: &Path) -> io::Result<()> {
     // Who may write to a directory need not be allowed to read it, and not every filesystem syncs one.
-    match File::open(path.with_file_name(".")).and_then(|directory| directory.sync_all()) {
+    match File::open(path).and_then(|directory| directory.sync_all()) {
         Err(error) if matches!(error.kind(), ErrorKind::PermissionDenied | ErrorKind::InvalidInput) => Ok(()),
         synced => synced,
     }
