@@ -36,9 +36,15 @@ struct Look {
     idle_since: Instant,
 }
 
+/// For threads of the runtime. The spare blocks of a single one can keep 35 MiB of pages.
+pub fn before_sleep() {
+    allocator::thread_rests();
+    collect_if_idle();
+}
+
 /// What one thread allocated and another one freed stays with the first until that allocates again or calls this. After much work a
 /// server's threads do not allocate again.
-pub fn before_sleep() {
+pub fn collect_if_idle() {
     thread_local! {
         static LAST: Cell<Option<Look>> = const { Cell::new(None) };
     }

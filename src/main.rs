@@ -97,10 +97,7 @@ fn main() -> ExitCode {
     }
     let mut builder = tokio::runtime::Builder::new_multi_thread();
     builder.on_thread_start(allocator::thread_begins).on_thread_stop(allocator::thread_ends);
-    builder.enable_all().on_thread_park(|| {
-        allocator::thread_rests();
-        idle_memory::before_sleep();
-    });
+    builder.on_thread_park(idle_memory::before_sleep).enable_all();
     let runtime = match blocking_threads::runtime(&mut builder) {
         Ok(runtime) => runtime,
         Err(error) => {

@@ -52,7 +52,7 @@ impl StorePlan {
         let embedded = |synced| {
             EmbeddedStore::open(
                 &state.join("store"),
-                EmbeddedOptions { synced, before_sleep: crate::idle_memory::before_sleep, ..EmbeddedOptions::default() },
+                EmbeddedOptions { synced, before_sleep: crate::idle_memory::collect_if_idle, ..EmbeddedOptions::default() },
             )
         };
         let store: Arc<dyn Store> = match self {
