@@ -94,6 +94,11 @@ impl House {
         let service_range = cluster_ip::range().parse().map_err(anyhow::Error::msg)?;
         let cluster = ClusterNetwork { api: address, service_range };
         let node_ip = plan.node_ip.unwrap_or_else(|| node_address(address.ip()));
+        if address.ip().is_unspecified() && plan.node_ip.is_none() && node_ip.is_loopback() {
+            tracing::warn!(
+                "there is no default route, so the certificate names no address that other machines know: give one with --node-ip"
+            );
+        }
         let mut names: Vec<String> = API_SERVICE_NAMES.iter().map(|name| (*name).to_owned()).collect();
         names.extend([address.ip().to_string(), plan.node_name.clone(), cluster.api_service().to_string(), node_ip.to_string()]);
         // What `piecework kubeconfig` tells other machines (`kubeconfig::for_others`).
@@ -281,7 +286,8 @@ impl House {
 /// Names of the server that no node's certificate may have: all but those that a node on its machine shares. `node_name`: None
 /// where that node is part of this process, and so asks for no certificate.
 fn reserved(names: &[String], node_name: Option<&str>, listens: IpAddr) -> Vec<String> {
-    // This machine's name is its node's. So is the loopback, where the server has no other address: then all nodes are on this machine.
+    // Where the server has only the loopback, all nodes are on this machine: that and its name are theirs, unless it was named once more.
+    let node_name = node_name.filter(|own| listens.is_loopback() && names.iter().filter(|name| name == own).count() == 1);
     let shared = |name: &str| name.parse::<IpAddr>().is_ok_and(|address| address.is_loopback()) || Some(name) == node_name;
     let loopback = (!listens.is_loopback()).then(|| "127.0.0.1".to_owned());
     names.iter().filter(|name| !shared(name)).cloned().chain(["localhost".to_owned()]).chain(loopback).collect()
@@ -382,4 +388,17 @@ pub fn node_address(listened: IpAddr) -> IpAddr {
 pub fn process_identity() -> String {
     let time = SystemClock.now().as_nanosecond();
     format!("{}_{}-{time:x}", node_name(), std::process::id())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_other_machine_gets_the_name_of_the_servers() {
+        for (listens, times_named, is_reserved) in [([127, 0, 0, 1], 1, false), ([127, 0, 0, 1], 2, true), ([0, 0, 0, 0], 1, true)] {
+            let reserved = reserved(&vec!["host".to_owned(); times_named], Some("host"), listens.into());
+            assert_eq!(reserved.iter().any(|name| name == "host"), is_reserved, "{listens:?} {times_named}");
+        }
+    }
 }

@@ -88,7 +88,7 @@ async fn brought(
     if kind.kind == "Namespace" && kind.group.is_empty() && !dry_run {
         bootstrap::add_default_objects(&exchange.state, meta::name(&made.0.object)).await?;
     }
-    Ok(made)
+    Ok((admission::token_secret::told(exchange, made.0).await?, made.1))
 }
 
 /// Who owns the fields of a new object.

@@ -78,6 +78,8 @@ fn service(spec: &Value, used: &mut Amounts) {
 
 fn claim(claim: &Value, used: &mut Amounts) {
     let storage = pod_resources::amounts(&claim["spec"]["resources"]["requests"]).get("storage").copied().unwrap_or_default();
+    // Whole bytes: a quota with a part of one would not be valid any more.
+    let storage = Quantity::from_value(storage.value());
     used.insert("requests.storage".to_owned(), storage);
     if let Some(class) = super::storage_class::named(claim).filter(|class| !class.is_empty()) {
         used.insert(format!("{class}.storageclass.storage.k8s.io/requests.storage"), storage);

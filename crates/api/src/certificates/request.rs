@@ -50,8 +50,11 @@ impl Request {
         }
         request.verify_signature().map_err(|error| format!("the signature of the certificate request does not hold: {error}"))?;
         let info = &request.certification_request_info;
+        // Whoever approves it is shown the last by kubectl, and the certificate would be that of the first.
+        if info.subject.iter_common_name().count() > 1 {
+            return Err("the certificate request has more than one common name".into());
+        }
         let mut names = Names {
-            // The first, as where certificates are read (the API server's authentication).
             user: info.subject.iter_common_name().next().and_then(|name| name.as_str().ok()).unwrap_or_default().to_owned(),
             groups: info.subject.iter_organization().filter_map(|name| name.as_str().ok()).map(str::to_owned).collect(),
             ..Names::default()

@@ -9,6 +9,7 @@ use piecework_json::Value;
 use super::{
     Attributes, ResourceAttributes, Rule, all_powerful, allowed,
     cover::{self, Missing},
+    defaults,
     rbac::GROUP,
     rules_of, rules_of_role,
 };
@@ -31,8 +32,14 @@ pub(crate) async fn check(state: &State, by: &Identity, kind: &Kind, old: Option
                 return Ok(());
             }
             let mut wanted = Rule::all_of(new);
+            if labelled {
+                // The next start gives a role of the server's own its rules back, under the labels that it has then.
+                let own = defaults::cluster_roles().into_iter().filter(|role| meta::name(role) == meta::name(new));
+                wanted.extend(own.flat_map(|role| Rule::all_of(&role)));
+            }
             // Whoever decides which roles are summed up decides about every rule there may ever be.
-            if new["aggregationRule"].is_object() && changed("aggregationRule") {
+            // The rules that are written into a sum say nothing: it gets its own back.
+            if [Some(new), old].into_iter().flatten().any(|role| role["aggregationRule"].is_object()) {
                 wanted.extend([Rule::everything(), Rule::every_path()]);
             }
             refuse_missing(state, by, kind, namespace, meta::name(new), &wanted).await

@@ -6,7 +6,7 @@
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use piecework_api::{
-    certificates::{API_CLIENT, Request},
+    certificates::{API_CLIENT, NODE_CLIENT, NODE_SERVING, Request},
     status::Status,
 };
 use piecework_json::{Value, json};
@@ -43,20 +43,24 @@ pub(super) fn complete(review: &Review<'_>, object: &mut Value) {
     }
 }
 
-/// Of new requests: nobody asks to become all-powerful.
+/// Of new requests: nobody asks to become all-powerful, and no node to become another.
 pub(super) fn check(review: &Review<'_>, object: &Value) -> Outcome<()> {
-    if !is_request(review) || review.old.is_some() || object["spec"]["signerName"] != API_CLIENT {
+    if !is_request(review) || review.old.is_some() {
         return Ok(());
     }
     let pem = object["spec"]["request"].as_str().and_then(|text| STANDARD.decode(text).ok()).unwrap_or_default();
-    match Request::parse(&String::from_utf8_lossy(&pem)) {
-        Ok(request) if request.names.groups.iter().any(|group| group == ALL_POWERFUL) => {
-            let why = format!("use of {API_CLIENT} signer with {ALL_POWERFUL} group is not allowed");
-            Err(Status::forbidden(review.kind, review.asked, &why).into())
+    // What does not parse was refused before.
+    let Ok(Request { names, .. }) = Request::parse(&String::from_utf8_lossy(&pem)) else { return Ok(()) };
+    let why = match object["spec"]["signerName"].as_str().unwrap_or_default() {
+        API_CLIENT if names.groups.iter().any(|group| group == ALL_POWERFUL) => {
+            format!("use of {API_CLIENT} signer with {ALL_POWERFUL} group is not allowed")
         }
-        // What does not parse was refused before.
-        _ => Ok(()),
-    }
+        NODE_CLIENT | NODE_SERVING if access::nodes::name_of(review.by).is_some() && names.user != review.by.user => {
+            format!("can only create a node CSR with CN={}", review.by.user)
+        }
+        _ => return Ok(()),
+    };
+    Err(Status::forbidden(review.kind, review.asked, &why).into())
 }
 
 /// Of changes: approval and signature need a right of their own, by signer.

@@ -9,6 +9,7 @@
 pub(crate) mod certificates;
 mod cluster_ips;
 mod limit_ranges;
+mod mountable_secrets;
 mod node_ports;
 mod pod_ranges;
 mod pod_security;
@@ -17,7 +18,7 @@ pub(crate) mod quota;
 pub(crate) mod quota_turns;
 mod service_account;
 mod storage;
-mod token_secret;
+pub(crate) mod token_secret;
 pub(crate) mod token_volume;
 mod tolerations;
 pub(crate) mod topology_labels;
@@ -125,6 +126,7 @@ pub(crate) async fn check(review: &Review<'_>, object: &Value) -> Outcome<Vec<St
     if review.old.is_none() {
         limit_ranges::check(review, object).await?;
     }
+    mountable_secrets::check(review, object).await?;
     storage::check(review, object)?;
     priorities::one_default(review, object).await?;
     certificates::check(review, object)?;

@@ -1,14 +1,23 @@
 //! Secrets of type `kubernetes.io/service-account-token`: the way to a ServiceAccount's token that lasts, for clients outside of Pods.
 //!
 //! In: a new Secret that names an account of its namespace. Out: the same with a token, the CA certificate and the namespace. Never: a
-//! token that outlives its Secret or its account: it is bound to both.
+//! token that outlives its Secret or its account: it is bound to both; a token for who may only create Secrets.
+
+use std::sync::Arc;
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use piecework_api::{kinds, meta, status::Status};
 use piecework_json::{Value, json};
 
 use super::Review;
-use crate::{failure::Outcome, get, tokens};
+use crate::{
+    access::{self, Attributes, ResourceAttributes},
+    decoded::Decoded,
+    failure::Outcome,
+    get,
+    state::Exchange,
+    tokens,
+};
 
 const TYPE: &str = "kubernetes.io/service-account-token";
 const ACCOUNT_NAME: &str = "kubernetes.io/service-account.name";
@@ -35,4 +44,24 @@ pub(super) async fn complete(review: &Review<'_>, secret: &mut Value) -> Outcome
         secret["data"]["token"] = json!(STANDARD.encode(tokens::of_secret(review.state, namespace, &account.object, secret)?));
     }
     Ok(())
+}
+
+/// What the creator of an object is told of it. Upstream fills in the token afterwards, so it takes the right to read it.
+pub(crate) async fn told(exchange: &Exchange, made: Arc<Decoded>) -> Outcome<Arc<Decoded>> {
+    if made.object["type"] != TYPE || made.object["kind"] != "Secret" {
+        return Ok(made);
+    }
+    let asked = ResourceAttributes {
+        verb: "get".to_owned(),
+        resource: "secrets".to_owned(),
+        namespace: meta::namespace(&made.object).to_owned(),
+        name: meta::name(&made.object).to_owned(),
+        ..ResourceAttributes::default()
+    };
+    if access::allowed(&exchange.state, &exchange.caller, &Attributes::Resource(asked)).await?.is_some() {
+        return Ok(made);
+    }
+    let mut secret = made.object.clone();
+    secret["data"].as_object_mut().map(|data| data.remove("token"));
+    Ok(Decoded::unstored(secret))
 }

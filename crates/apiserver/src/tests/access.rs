@@ -93,6 +93,14 @@ async fn a_secret_holds_its_accounts_lasting_token() {
     assert_eq!(ask().await.expect(201)["status"]["userInfo"]["username"], "system:serviceaccount:default:robot");
     server.delete(&format!("{secrets}/robot-token"), None).await.expect(200);
     ask().await.expect(401);
+
+    let creates = json!({"verbs": ["create"], "apiGroups": [""], "resources": ["secrets"]});
+    grant(&server, "default", creates, json!({"kind": "User", "name": "mallory"})).await;
+    let mallory = server.api.in_process(Identity::new("mallory", &[]));
+    let told = call(&mallory, request("POST", secrets, &[], secret("robot").to_string())).await.expect(201);
+    assert!(
+        told["data"]["token"].is_null() && server.get(&format!("{secrets}/robot-token")).await.expect(200)["data"]["token"].is_string()
+    );
 }
 
 #[tokio::test]
@@ -335,11 +343,17 @@ async fn a_label_hands_out_the_rules_below_it() {
     server.post(&format!("{RBAC}/clusterrolebindings"), &binding).await.expect(201);
     let mallory = server.api.in_process(Identity::new("mallory", &[]));
     let label = json!({"labels": {"rbac.authorization.k8s.io/aggregate-to-view": "true"}});
-    let cases = [("cluster-admin", label.clone(), 403), ("cluster-admin", json!({"annotations": {"a": "b"}}), 200), ("own", label, 200)];
+    let cases =
+        [("cluster-admin", label.clone(), 403), ("cluster-admin", json!({"annotations": {"a": "b"}}), 200), ("own", label.clone(), 200)];
     for (role, metadata, code) in cases {
         let (path, patch) = (format!("{RBAC}/clusterroles/{role}"), json!({"metadata": metadata}).to_string());
         let reply = call(&mallory, request("PATCH", &path, &[("content-type", "application/merge-patch+json")], patch.clone())).await;
         assert_eq!(reply.code, code, "{role} {patch}: {}", reply.text);
+    }
+    for role in ["admin", "cluster-admin"] {
+        let (path, emptied) = (format!("{RBAC}/clusterroles/{role}"), json!({"metadata": label, "rules": []}).to_string());
+        let reply = call(&mallory, request("PATCH", &path, &[("content-type", "application/merge-patch+json")], emptied)).await;
+        assert_eq!(reply.code, 403, "{role} is filled again");
     }
 }
 

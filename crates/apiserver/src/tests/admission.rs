@@ -1,4 +1,4 @@
-//! Quotas and limit ranges in the way of a write.
+//! Quotas, limit ranges and accounts in the way of a write.
 
 use super::*;
 
@@ -160,4 +160,41 @@ async fn claims_keep_their_size() {
     let expected =
         "PersistentVolumeClaim \"c\" is invalid: spec.resources.requests.storage: Forbidden: field can not be less than status.capacity";
     assert_eq!(shrunk["message"], expected);
+}
+
+#[tokio::test]
+async fn an_account_may_limit_the_secrets_of_its_pods() {
+    let server = server().await;
+    let metadata = json!({"name": "strict", "annotations": {"kubernetes.io/enforce-mountable-secrets": "true"}});
+    server
+        .post("/api/v1/namespaces/default/serviceaccounts", &json!({"metadata": metadata, "secrets": [{"name": "own"}]}))
+        .await
+        .expect(201);
+    let with = |secret: &str| json!([{"name": "c", "image": "i", "envFrom": [{"secretRef": {"name": secret}}]}]);
+    let rows = [
+        ("strict", "containers", with("own"), 201),
+        ("strict", "containers", with("other"), 403),
+        ("default", "containers", with("other"), 201),
+        ("strict", "volumes", json!([{"name": "v", "secret": {"secretName": "other"}}]), 403),
+        ("strict", "volumes", json!([{"name": "v", "projected": {"sources": [{"secret": {"name": "other"}}]}}]), 403),
+        ("strict", "imagePullSecrets", json!([{"name": "own"}]), 403),
+    ];
+    for (number, (account, field, value, code)) in rows.into_iter().enumerate() {
+        let mut pod = pod(&format!("p{number}"));
+        (pod["spec"]["serviceAccountName"], pod["spec"][field]) = (json!(account), value);
+        assert_eq!(server.post(PODS, &pod).await.code, code, "{pod}");
+    }
+    let mut debug = with("other");
+    debug[0]["name"] = json!("debug");
+    server.merge(&format!("{PODS}/p0/ephemeralcontainers"), &json!({"spec": {"ephemeralContainers": debug}})).await.expect(403);
+}
+
+#[tokio::test]
+async fn a_quota_stays_valid_with_a_claim_of_no_whole_bytes() {
+    let server = server().await;
+    let name = "local.storageclass.storage.k8s.io/requests.storage";
+    limited(&server, json!({name: "10Gi"})).await;
+    let spec = json!({"accessModes": ["ReadWriteOnce"], "storageClassName": "local", "resources": {"requests": {"storage": "1.1Gi"}}});
+    server.post("/api/v1/namespaces/default/persistentvolumeclaims", &json!({"metadata": {"name": "c"}, "spec": spec})).await.expect(201);
+    server.merge(&format!("{QUOTAS}/q"), &json!({"spec": {"hard": {name: "20Gi"}}})).await.expect(200);
 }

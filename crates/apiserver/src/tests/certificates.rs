@@ -115,6 +115,23 @@ async fn nobody_asks_for_all_power() {
 }
 
 #[tokio::test]
+async fn a_request_has_one_name_and_that_of_a_node_is_its_own() {
+    let server = server().await;
+    let node = server.api.in_process(Identity::new("system:node:a", &["system:nodes"]));
+    for (name, code) in [("a", 201), ("b", 403)] {
+        let wanted = csr(name, "kubernetes.io/kube-apiserver-client-kubelet", &format!("system:node:{name}"), "system:nodes");
+        assert_eq!(call(&node, request("POST", REQUESTS, &[], wanted.to_string())).await.code, code, "{name}");
+    }
+    let mut params = CertificateParams::default();
+    // The identifier of the common name, which it has already.
+    params.distinguished_name.push(DnType::CustomDnType(vec![2, 5, 4, 3]), "another");
+    let mut twice = csr("twice", "example.com/own", "", "");
+    twice["spec"]["request"] = json!(STANDARD.encode(params.serialize_request(&KeyPair::generate().unwrap()).unwrap().pem().unwrap()));
+    let refused = server.post(REQUESTS, &twice).await;
+    assert!(refused.code == 422 && refused.text.contains("more than one common name"), "{}", refused.text);
+}
+
+#[tokio::test]
 async fn tokens_that_let_nobody_in() {
     let server = server().await;
     for token in ["abcdef.0123456789abcdee", "zzzzzz.0123456789abcdef"] {
