@@ -21,6 +21,7 @@ use crate::decode::{self, FieldValidation};
 use crate::kinds::Kind;
 use crate::meta;
 use crate::status::Status;
+use crate::validation::ANNOTATIONS_BYTES;
 
 /// The owner of what an object held before anybody's ownership was recorded.
 const BEFORE_FIRST_APPLY: &str = "before-first-apply";
@@ -52,7 +53,11 @@ pub fn apply(kind: &Kind, live: Option<&Value>, config: &Value, author: &Author<
     if let Some(live) = live
         && entries.is_empty()
     {
-        let fields = creation::fields(kind, live, author.subresource);
+        // Both halves: one without an owner would go as a whole with the only field that somebody has applied in it.
+        let mut fields = creation::fields(kind, live, "");
+        if let Some(status) = creation::fields(kind, live, "status").get("f:status") {
+            fields["f:status"] = status.clone();
+        }
         entries.push(Entry { manager: BEFORE_FIRST_APPLY.into(), fields, ..entry(kind, author, Operation::Update) });
     }
     let live = live.unwrap_or(&nothing);
@@ -175,6 +180,11 @@ fn renew_last_applied(merged: &mut Value, config: &Value) {
         annotations.remove(LAST_APPLIED);
     }
     *known = Value::from(format!("{config}\n"));
+    // That it does not fit is why many turn to this way of applying.
+    let Some(annotations) = merged["metadata"]["annotations"].as_object_mut() else { return };
+    if annotations.iter().map(|(name, value)| name.len() + value.as_str().map_or(0, str::len)).sum::<usize>() > ANNOTATIONS_BYTES {
+        annotations.remove(LAST_APPLIED);
+    }
 }
 
 /// What client-side apply owns for sure: what its annotation says and the live object still has.

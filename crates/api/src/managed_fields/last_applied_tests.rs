@@ -16,6 +16,9 @@ fn an_apply_by_kubectl_is_what_was_applied_last() {
         let said: Value = serde_json::from_str(text).unwrap();
         assert_eq!(said["data"], if renewed { json!({"x": "1", "y": "2"}) } else { Value::Null }, "{manager}");
     }
+    let large =
+        applied(kind, Some(&live), "kubectl", &json!({"data": {"x": "1".repeat(crate::validation::ANNOTATIONS_BYTES)}}), true).unwrap();
+    assert_eq!(large["metadata"]["annotations"], json!({"a": "b"}), "what does not fit goes");
     // Nobody who never applied on the client's side gets one.
     live["metadata"]["annotations"] = json!({"a": "b"});
     let new = applied(kind, Some(&live), "kubectl", &json!({"data": {"x": "1"}}), true).unwrap();

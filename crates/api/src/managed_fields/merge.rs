@@ -34,8 +34,11 @@ fn lists(live: &[Value], applied: &[Value], shape: Shape) -> Value {
     };
     let live: Vec<(PathElement, &Value)> = live.iter().map(|item| (identity(item), item)).collect();
     let applied: Vec<(PathElement, &Value)> = applied.iter().map(|item| (identity(item), item)).collect();
-    // Of several items with one key the first counts, as collecting from behind leaves it.
-    let in_live: BTreeMap<&PathElement, &Value> = live.iter().rev().map(|(key, value)| (key, *value)).collect();
+    // Several items with one key are replaced: none of them is the one to merge into.
+    let mut in_live: BTreeMap<&PathElement, Option<&Value>> = BTreeMap::new();
+    for (key, value) in &live {
+        in_live.entry(key).and_modify(|only| *only = None).or_insert(Some(*value));
+    }
     let in_applied: BTreeSet<&PathElement> = applied.iter().map(|(key, _)| key).collect();
     let mut shared = applied.iter().map(|(key, _)| key).filter(|key| in_live.contains_key(*key)).peekable();
     let mut rest = live.iter().peekable();
@@ -51,7 +54,7 @@ fn lists(live: &[Value], applied: &[Value], shape: Shape) -> Value {
             }
             rest.next();
         }
-        merged.push(merge(in_live.get(key).copied(), item, shape.child(key)));
+        merged.push(merge(in_live.get(key).copied().flatten(), item, shape.child(key)));
         if is_shared {
             shared.next();
             if rest.peek().is_some_and(|(place, _)| place == key) {

@@ -247,7 +247,13 @@ fn merge_lists(
         return Ok(order::arrange(merged, &patch_order, &server_order, None));
     };
     let plan = ListPlan::read(patch, merge_key)?;
-    let mut merged = if plan.replace_list { Vec::new() } else { original };
+    if plan.replace_list || original.is_empty() {
+        // With nothing to merge into, equal keys are no reason to merge: one port may be there for TCP and for UDP.
+        let (patch_order, elements): (Vec<Option<Text>>, Vec<Map>) = plan.elements.into_iter().map(|(key, map)| (Some(key), map)).unzip();
+        check_order(field, &patch_order, element_order)?;
+        return replacement(element_type, elements.into_iter().map(Value::Object).collect());
+    }
+    let mut merged = original;
     merged.retain(|item| order::identity(item, Some(merge_key)).is_none_or(|identity| !plan.removed.contains(&identity)));
     let identities = order::identities(&merged, Some(merge_key));
     let mut place_of: BTreeMap<Text, usize> =

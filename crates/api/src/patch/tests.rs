@@ -34,6 +34,21 @@ fn pod(spec: Value) -> Value {
 }
 
 #[test]
+fn a_new_list_keeps_elements_with_one_key() {
+    let ports = json!([{"port": 53, "protocol": "TCP"}, {"port": 80}, {"port": 53, "protocol": "UDP"}]);
+    let mut replacing = ports.clone();
+    replacing.as_array_mut().unwrap().push(json!({"$patch": "replace"}));
+    let with = |ports: &Value| json!({"spec": {"ports": ports}});
+    check(
+        PatchType::StrategicMerge,
+        vec![
+            ("added", SERVICE, json!({"spec": {}}), with(&ports), Ok(with(&ports))),
+            ("replaced", SERVICE, with(&json!([{"port": 1}])), with(&replacing), Ok(with(&ports))),
+        ],
+    );
+}
+
+#[test]
 fn strategic_merge_of_maps() {
     check(
         PatchType::StrategicMerge,

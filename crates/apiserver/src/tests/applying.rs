@@ -143,3 +143,19 @@ async fn what_nobody_applies_any_more_is_removed() {
     let again = server.apply(&path, "fieldManager=b", &map(json!({}))).await.expect(200);
     assert_eq!(again, left, "the same again is no write");
 }
+
+#[tokio::test]
+async fn whoever_gives_up_his_condition_leaves_the_rest_of_an_untracked_status() {
+    let server = server().await;
+    let mut owned = super::pod("p");
+    owned["metadata"]["ownerReferences"] = json!([{"apiVersion": "batch/v1", "kind": "Job", "name": "j", "uid": "U", "controller": true}]);
+    server.post(PODS, &owned).await.expect(201);
+    let (path, status) = (format!("{PODS}/p"), format!("{PODS}/p/status"));
+    let mut config = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "p"}});
+    server.apply(&path, "fieldManager=first", &config).await.expect(200);
+    config["status"] = json!({"conditions": [{"type": "example.com/gate", "status": "True"}]});
+    server.apply(&status, "fieldManager=gate", &config).await.expect(200);
+    config.as_object_mut().unwrap().remove("status");
+    let left = server.apply(&status, "fieldManager=gate", &config).await.expect(200);
+    assert_eq!((&left["status"]["phase"], &left["status"]["conditions"]), (&json!("Pending"), &Value::Null));
+}
