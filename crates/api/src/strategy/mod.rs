@@ -225,7 +225,7 @@ pub fn prepare_approval_update(kind: &Kind, new: &mut Value, old: &Value, now: T
 /// Times of conditions that their writer left out.
 fn date_conditions(new: &mut Value, old: &Value, now: Timestamp) {
     let before = old["status"]["conditions"].as_array().cloned().unwrap_or_default();
-    for condition in new["status"]["conditions"].as_array_mut().into_iter().flatten() {
+    for condition in new.pointer_mut("/status/conditions").and_then(Value::as_array_mut).into_iter().flatten() {
         let same = before.iter().find(|known| known["type"] == condition["type"] && known["status"] == condition["status"]);
         for field in ["lastUpdateTime", "lastTransitionTime"] {
             if condition[field].is_null() {
@@ -333,6 +333,9 @@ fn keep_written_off(new: &mut Value, old: &Value) {
     let noted = old["metadata"]["annotations"].get(WRITTEN_OFF).cloned();
     if noted.is_some() || !new["metadata"]["annotations"][WRITTEN_OFF].is_null() {
         replace(labels_map(metadata_map(new), "annotations"), WRITTEN_OFF, noted);
+        if new["metadata"]["annotations"].as_object().is_some_and(|left| left.is_empty()) {
+            metadata_map(new).remove("annotations");
+        }
     }
 }
 

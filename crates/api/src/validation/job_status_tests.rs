@@ -8,6 +8,14 @@ use super::{
 use piecework_json::{Value, json};
 
 #[test]
+fn the_status_lets_in_no_delay_that_an_update_would_refuse() {
+    let old = json!({"metadata": {"name": "j", "namespace": "n", "resourceVersion": "1"}, "spec": {}, "status": {}});
+    let new = with(old.clone(), &[("/metadata/annotations", json!({"piecework.dev/backoff-base": "x"}))]);
+    let is_refused = |new: &Value, old: &Value| texts(status_update(kind(), new, old)).iter().any(|text| text.contains("backoff-base"));
+    assert!(is_refused(&new, &old) && !is_refused(&new, &new));
+}
+
+#[test]
 fn status_writes() {
     let start = "2026-11-23T17:00:00Z";
     let condition = |kind: &str| json!({"type": kind, "status": "True"});

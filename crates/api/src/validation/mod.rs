@@ -136,7 +136,13 @@ pub fn status_update(kind: &Kind, new: &Value, old: &Value) -> Vec<FieldError> {
     metadata::create(kind, new, Some(old), &mut errors);
     metadata::update(kind, new, old, &mut errors);
     match kind.kind {
-        "Job" => job_status::update(new, old, &mut errors),
+        "Job" => {
+            // Or every later update of the Job would be refused for them.
+            if new["metadata"]["annotations"] != old["metadata"]["annotations"] {
+                backoff_curve::annotations(&new["metadata"], "metadata", &mut errors);
+            }
+            job_status::update(new, old, &mut errors);
+        }
         "Pod" => pod_update::status(new, old, &mut errors),
         "Node" => small_kinds::node(new, Some(old), &mut errors),
         "Namespace" => small_kinds::namespace_status(new, &mut errors),

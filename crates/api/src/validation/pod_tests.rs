@@ -14,6 +14,14 @@ fn kind() -> &'static Kind {
 }
 
 #[test]
+fn the_mode_of_an_empty_directory_is_octal() {
+    for (mode, is_refused) in [(0o1777, false), (1777, true), (-1, true)] {
+        let pod = with(pod(), &[("/spec/volumes", json!([{"name": "v", "emptyDir": {"mode": mode}}]))]);
+        assert_eq!(texts(rules(kind(), &pod, None)).iter().any(|text| text.contains("emptyDir.mode")), is_refused, "{mode}");
+    }
+}
+
+#[test]
 fn one_change_of_a_valid_pod() {
     let c = "/spec/containers/0";
     let rows: Vec<(String, Value, Vec<&str>)> = vec![

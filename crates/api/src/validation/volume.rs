@@ -14,6 +14,8 @@ pub(super) const HOST_PATH_TYPES: &[&str] =
     &["", "BlockDevice", "CharDevice", "Directory", "DirectoryOrCreate", "File", "FileOrCreate", "Socket"];
 /// All permission bits.
 const MAX_MODE: i64 = 0o777;
+/// The same of an emptyDir, which may be sticky.
+const MAX_DIRECTORY_MODE: i64 = 0o1777;
 /// Every type, in the order in which they are looked at: the first one given counts, the others are too many.
 const TYPES: &[&str] = &[
     "emptyDir",
@@ -83,6 +85,10 @@ fn source(volume: &Value, path: &str, errors: &mut Vec<FieldError>) {
     match first {
         "emptyDir" if Quantity::parse(text(source, "sizeLimit")).is_ok_and(|limit| limit.negative()) => {
             errors.push(FieldError::forbidden(format!("{at}.sizeLimit"), "SizeLimit field must be a valid resource quantity"));
+        }
+        "emptyDir" if int(source, "mode").is_some_and(|mode| !(0..=MAX_DIRECTORY_MODE).contains(&mode)) => {
+            let why = "must be a number between 0 and 01777 (octal), both inclusive";
+            errors.push(FieldError::invalid(format!("{at}.mode"), source["mode"].clone(), why));
         }
         "hostPath" => host_path(source, &at, errors),
         "secret" => files(source, "secretName", &at, errors),
