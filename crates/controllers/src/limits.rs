@@ -74,7 +74,7 @@ pub const QUEUE_HEAD: usize = 64;
 pub const QUEUE_TAIL_PAUSE: Duration = Duration::from_micros(100);
 /// Delay after a binding failed; doubles up to the cap (spec/jobs.md 11).
 pub const SCHEDULING_RETRY_BASE: Duration = Duration::from_secs(1);
-/// How long a Pod keeps its room whose binding may have happened, before it is decided anew.
+/// How long a Pod keeps its room whose binding may have happened, before the API server is asked.
 pub const BINDING_DOUBT: Duration = Duration::from_secs(10);
 /// Longest delay between tries of a binding.
 pub const SCHEDULING_RETRY_CAP: Duration = Duration::from_secs(10);

@@ -29,6 +29,7 @@ use piecework_client::{
     metadata_only,
     owner::object_reference,
     patch::{Patch, is_conflict, is_not_found},
+    path::find,
     recorder::{EventNote, EventType, Recorder},
 };
 use piecework_reconcile::ownership::{self, ObjectRef};
@@ -143,7 +144,8 @@ fn decisive(node: &Node) -> Value {
     let ready = status.and_then(|status| {
         status.conditions.as_ref()?.iter().find(|condition| condition.type_ == "Ready").map(|ready| ready.status.clone())
     });
-    json!([node.metadata.labels, node.spec, status.and_then(|status| status.allocatable.clone()), ready])
+    let pressures: Vec<&str> = piecework_api::toleration::pressures(node).collect();
+    json!([node.metadata.labels, node.spec, status.and_then(|status| status.allocatable.clone()), ready, pressures])
 }
 
 struct Shell {
@@ -173,6 +175,7 @@ struct Shell {
 impl Shell {
     /// Decides what waits; how long to sleep if nothing changes.
     async fn round(&mut self) -> Duration {
+        self.settle_doubts().await;
         let tail_waits_until = self.tail_waits_until.filter(|until| *until > Instant::now());
         let (waiting, placed) = self.look(tail_waits_until.is_some());
         if waiting.pods.is_empty() {
@@ -220,11 +223,31 @@ impl Shell {
         if self.untold.is_empty() { again } else { Duration::ZERO }
     }
 
+    /// Asks the server about bindings that the watch has not shown in time: it may only be behind.
+    async fn settle_doubts(&mut self) {
+        let now = Instant::now();
+        let due: Vec<String> = self.doubted.iter().filter(|(_, until)| **until <= now).map(|(uid, _)| uid.clone()).collect();
+        for uid in due {
+            self.doubted.remove(&uid);
+            let Some(placed) = self.assumed.get(&uid) else { continue };
+            let pod = ObjectRef::of(&placed.pod.metadata);
+            match find(&Api::<Pod>::namespaced(self.client.clone(), &pod.namespace), &pod.name).await {
+                Ok(Some(found)) if piecework_scheduler::waits(&found) => drop(self.assumed.remove(&uid)),
+                // Bound or gone, as the watch will say.
+                Ok(_) => {}
+                // Nor would it answer for the others.
+                Err(_) => {
+                    self.doubted.insert(uid, now);
+                    return self.doubted.values_mut().for_each(|until| *until = Instant::now() + limits::BINDING_DOUBT);
+                }
+            }
+        }
+    }
+
     /// Who waits, and, if anybody does, who takes room, both at one moment.
     fn look(&mut self, only_head: bool) -> (Round, Vec<Arc<Placed>>) {
         let pods = self.pods.lock().unwrap_or_else(PoisonError::into_inner);
-        let now = Instant::now();
-        self.assumed.retain(|uid, _| pods.waiting.contains_key(uid) && self.doubted.get(uid).is_none_or(|until| *until > now));
+        self.assumed.retain(|uid, _| pods.waiting.contains_key(uid));
         self.doubted.retain(|uid, _| self.assumed.contains_key(uid));
         if !only_head {
             self.told.retain(|uid, _| pods.waiting.contains_key(uid));
@@ -297,7 +320,7 @@ impl Shell {
                 Err(error) if is_not_found(&error) || is_conflict(&error) => continue,
                 written => written?,
             }
-            writes::delete(&api, &leaving, PropagationPolicy::Background, None).await?;
+            writes::delete(&api, &leaving, PropagationPolicy::Background).await?;
             let by = pod.metadata.uid.as_deref().unwrap_or_default();
             self.note(victim, EventType::Normal, "Preempted", format!("Preempted by pod {by} on node {node}"));
         }

@@ -27,13 +27,6 @@ const CLOCK_DIFFERENCE: SignedDuration = SignedDuration::from_secs(60);
 
 pub const NOT_READY: &str = "node.kubernetes.io/not-ready";
 pub const UNREACHABLE: &str = "node.kubernetes.io/unreachable";
-/// Conditions of a node that keep further Pods away, by the taint that does it; what runs there is its agent's affair.
-pub const PRESSURES: [(&str, &str); 4] = [
-    ("MemoryPressure", "node.kubernetes.io/memory-pressure"),
-    ("DiskPressure", "node.kubernetes.io/disk-pressure"),
-    ("PIDPressure", "node.kubernetes.io/pid-pressure"),
-    ("NetworkUnavailable", "node.kubernetes.io/network-unavailable"),
-];
 /// Of a node that somebody cordoned, as `spec.unschedulable` says.
 pub const CORDONED: &str = "node.kubernetes.io/unschedulable";
 /// Set by an administrator who knows that the machine is off (9.8).
@@ -102,9 +95,8 @@ fn condition<'a>(node: &'a Node, type_: &str) -> Option<&'a NodeCondition> {
 
 /// Keys of the taints that keep further Pods away: the node's pressures ask for them, or who cordoned it.
 pub fn closed(node: &Node) -> Vec<&'static str> {
-    let holds = |type_: &str| condition(node, type_).is_some_and(|condition| condition.status == "True");
     let cordoned = node.spec.as_ref().and_then(|spec| spec.unschedulable) == Some(true);
-    PRESSURES.into_iter().filter(|(type_, _)| holds(type_)).map(|(_, key)| key).chain(cordoned.then_some(CORDONED)).collect()
+    toleration::pressures(node).chain(cordoned.then_some(CORDONED)).collect()
 }
 
 /// `silence`: how long a node may be silent. `given_up`: when a node was last given up.
@@ -198,8 +190,9 @@ fn taints(node: &Node, state: State, budget: &mut Budget, now: Timestamp) -> Vec
     let given_up = taints.iter().find(|taint| moves(taint)).cloned();
     taints.retain(|taint| !ours(taint) || wanted == Some(taint.key.as_str()) && !(taint.effect == NO_EXECUTE && budget.outage));
     let closed = closed(node);
-    let closes =
-        |taint: &Taint| taint.effect == NO_SCHEDULE && (taint.key == CORDONED || PRESSURES.iter().any(|(_, key)| *key == taint.key));
+    let closes = |taint: &Taint| {
+        taint.effect == NO_SCHEDULE && (taint.key == CORDONED || toleration::PRESSURES.iter().any(|(_, key)| *key == taint.key))
+    };
     taints.retain(|taint| !closes(taint) || closed.contains(&taint.key.as_str()));
     for key in closed {
         if !taints.iter().any(|taint| closes(taint) && taint.key == key) {

@@ -145,7 +145,7 @@ impl Claims {
         let modes = |name: &str| self.get(pod, name).and_then(|claim| claim.spec.as_ref()?.access_modes.as_deref()).unwrap_or_default();
         let alone: Vec<String> = names(pod).filter(|name| modes(name).iter().any(|mode| mode == "ReadWriteOncePod")).collect();
         let uses = |other: &Pod| other.metadata.namespace == pod.metadata.namespace && names(other).any(|used| alone.contains(&used));
-        !alone.is_empty() && rooms.values().flat_map(|room| &room.placed).any(|other| uses(other))
+        !alone.is_empty() && rooms.values().flat_map(Room::expected).any(|other| uses(other))
     }
 
     /// What the Pod's claims without volumes would get on the node, where volumes in `taken` are other Pods'.

@@ -25,7 +25,9 @@ pub struct Room<'a> {
     pub placed: Vec<&'a Arc<Pod>>,
     /// The lowest priority of them.
     pub lowest: i32,
-    /// Those of them that keep others away.
+    /// Who will be there when others have left. Nobody can count on being near them.
+    promised: Vec<&'a Arc<Pod>>,
+    /// Those of both that keep others away.
     pub repelling: Vec<&'a Pod>,
     ports: Vec<HostPort>,
 }
@@ -46,6 +48,7 @@ impl<'a> Room<'a> {
             pods: 0,
             placed: Vec::new(),
             lowest: i32::MAX,
+            promised: Vec::new(),
             repelling: Vec::new(),
             ports: Vec::new(),
         }
@@ -59,6 +62,20 @@ impl<'a> Room<'a> {
         if pod_affinity::repels(pod) {
             self.repelling.push(pod);
         }
+    }
+
+    /// The same for one that waits for somebody to leave.
+    pub fn promise(&mut self, pod: &'a Arc<Pod>, demand: &Demand) {
+        self.take(demand);
+        self.promised.push(pod);
+        if pod_affinity::repels(pod) {
+            self.repelling.push(pod);
+        }
+    }
+
+    /// Who is there, or was promised to be.
+    pub fn expected(&self) -> impl Iterator<Item = &'a Arc<Pod>> {
+        self.placed.iter().chain(&self.promised).copied()
     }
 
     /// Less room for all others, whether the Pod is here or waits for somebody to leave.

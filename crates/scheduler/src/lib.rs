@@ -202,7 +202,7 @@ fn decide<'a>(
         Err(none) => preemption::nominated(pod).filter(|_| none.keeps_promise),
     };
     if let Some(room) = promised.and_then(|node| rooms.get_mut(node)) {
-        room.take(&demand);
+        room.promise(pod, &demand);
     }
     match victims {
         Ok(victims) => Some(Decision::Preempt { pod: pod.clone(), node: victims.node.to_owned(), victims: victims.pods, message }),

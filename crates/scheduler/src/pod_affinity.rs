@@ -110,7 +110,7 @@ impl<'a> Neighbours<'a> {
             result.near.push((&term.topology_key, (!first).then_some(found)));
         }
         for term in away {
-            for room in rooms.values().filter(|room| room.placed.iter().any(|other| speaks_of(term, pod, other, namespaces))) {
+            for room in rooms.values().filter(|room| room.expected().any(|other| speaks_of(term, pod, other, namespaces))) {
                 result.away.extend(room.label(&term.topology_key).map(|value| (term.topology_key.as_str(), value)));
             }
         }

@@ -23,6 +23,8 @@ use std::{
 
 /// Why a Pod left that made room for another, as its condition `DisruptionTarget` says.
 pub const REASON: &str = "PreemptionByScheduler";
+/// Longest grace period of a deleted Pod that is waited for rather than another one is ended, in seconds.
+pub const SOON_GONE_SECONDS: i64 = 60;
 
 /// Where, and at whose expense.
 #[derive(Debug)]
@@ -113,6 +115,7 @@ impl<'a> Search<'a> {
             }
         }
         let cost = |(name, Leaving { pods, violations }): &(&'a str, Leaving<'a>)| {
+            let pods: Vec<&&Arc<Pod>> = pods.iter().filter(|pod| !leaves_anyway(pod)).collect();
             let highest = pods.iter().map(|pod| priority(pod)).max();
             // Nobody counts for less than nothing: more of them are never the cheaper choice.
             let sum: i64 = pods.iter().map(|pod| i64::from(priority(pod)) + i64::from(i32::MAX) + 1).sum();
@@ -191,17 +194,22 @@ fn protected(pods: &[&Arc<Pod>], budgets: &[Arc<PodDisruptionBudget>]) -> Vec<bo
     pods.iter().map(|pod| is_protected(pod)).collect()
 }
 
-/// Whether the budget is less by one when the Pod leaves; it is already when an eviction was granted.
+fn leaves_anyway(pod: &Pod) -> bool {
+    pod.metadata.deletion_timestamp.is_some() && pod.metadata.deletion_grace_period_seconds.unwrap_or(0) <= SOON_GONE_SECONDS
+}
+
+/// Whether the budget is less by one when the Pod leaves; it is already when an eviction was granted, or the Pod deleted.
 fn counts(budget: &PodDisruptionBudget, pod: &Pod) -> bool {
     let granted = budget.status.as_ref().and_then(|status| status.disrupted_pods.as_ref());
     let selector = budget.spec.as_ref().and_then(|spec| spec.selector.as_ref());
     budget.metadata.namespace == pod.metadata.namespace
+        && pod.metadata.deletion_timestamp.is_none()
         && label_selector::matches(selector, pod.metadata.labels.as_ref())
         && !granted.is_some_and(|granted| pod.metadata.name.as_ref().is_some_and(|name| granted.contains_key(name)))
 }
 
 /// The fewest Pods of lower priority without which the Pod fits: all of them leave, and as many as possible come back, first those that
-/// budgets keep, then the most important. Those that it has `needed` stay.
+/// budgets keep, then the most important, last those that are leaving anyway. Those that it has `needed` stay.
 ///
 /// # Errors
 /// What is still in the way when all have left.
@@ -223,7 +231,7 @@ fn victims<'a>(
     lower.sort_by(|one, other| rank(one).cmp(&rank(other)));
     let protected = protected(&lower, budgets);
     let mut lower: Vec<(bool, &Arc<Pod>)> = protected.into_iter().zip(lower).collect();
-    lower.sort_by_key(|(protected, _)| !protected);
+    lower.sort_by_key(|(protected, other)| (!protected, leaves_anyway(other)));
     let mut leaving = Leaving { pods: Vec::new(), violations: 0 };
     for (protected, other) in lower {
         let its = Demand::of(other);

@@ -88,7 +88,7 @@ impl<'a> Counts<'a> {
         let key = constraint.topology_key.as_str();
         let mut counts: BTreeMap<&'a str, i64> = BTreeMap::new();
         for room in rooms {
-            let matching = room.placed.iter().filter(|other| counted(constraint, pod, other)).count();
+            let matching = room.expected().filter(|other| counted(constraint, pod, other)).count();
             if let Some(value) = room.label(key) {
                 *counts.entry(value).or_default() += i64::try_from(matching).unwrap_or(i64::MAX);
             }

@@ -13,8 +13,8 @@ pub fn cordon() -> Taint {
     Taint { key: CORDONED.into(), effect: "NoSchedule".into(), ..Taint::default() }
 }
 
-/// The node's taints, and the one that a node that does not say that it is ready counts as having until somebody writes it. That of a
-/// cordon follows the node's spec, where the taint comes and goes a moment later.
+/// The node's taints, and those that a node under pressure, or one that does not say that it is ready, counts as having until somebody
+/// writes them. That of a cordon follows the node's spec, where the taint comes and goes a moment later.
 pub fn of(node: &Node) -> Vec<Taint> {
     let spec = node.spec.as_ref();
     let mut taints = spec.and_then(|spec| spec.taints.clone()).unwrap_or_default();
@@ -24,8 +24,10 @@ pub fn of(node: &Node) -> Vec<Taint> {
     }
     let conditions = node.status.as_ref().and_then(|status| status.conditions.as_deref()).unwrap_or_default();
     let ready = conditions.iter().any(|condition| condition.type_ == "Ready" && condition.status == "True");
-    if !ready && !taints.iter().any(|taint| taint.key == NOT_READY && taint.effect == "NoSchedule") {
-        taints.push(Taint { key: NOT_READY.into(), effect: "NoSchedule".into(), ..Taint::default() });
+    for key in (!ready).then_some(NOT_READY).into_iter().chain(toleration::pressures(node)) {
+        if !taints.iter().any(|taint| taint.key == key && taint.effect == "NoSchedule") {
+            taints.push(Taint { key: key.into(), effect: "NoSchedule".into(), ..Taint::default() });
+        }
     }
     taints
 }

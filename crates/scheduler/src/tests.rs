@@ -434,6 +434,34 @@ fn what_a_victim_had_is_promised_to_one_pod() {
 }
 
 #[test]
+fn nobody_leaves_for_a_pod_that_must_keep_away_from_the_one_before() {
+    let nodes = [node("n", "200m", "8Gi", 10, Value::Null)];
+    let there = ["a", "b"].map(|name| labelled(name, "x", json!("n"), Value::Null));
+    let term = json!({"topologyKey": "kubernetes.io/hostname", "labelSelector": {"matchLabels": {"app": "web"}}});
+    let alone =
+        json!({"spec": {"priority": 5, "affinity": {"podAntiAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": [term]}}}});
+    let pending = ["1", "2"].map(|name| labelled(name, "web", Value::Null, alone.clone()));
+    assert_eq!(told(&schedule(&nodes, &there, &pending, &none())), ["1 on n without b", "0/1 nodes are available: 1 Insufficient cpu."]);
+}
+
+#[test]
+fn who_is_leaving_anyway_is_the_first_victim() {
+    let nodes = [node("n", "200m", "8Gi", 10, Value::Null)];
+    let leaving = json!({"metadata": {"deletionTimestamp": "2026-01-01T00:00:00Z"}, "spec": {"priority": 1}});
+    let there = [labelled("leaving", "x", json!("n"), leaving), labelled("running", "x", json!("n"), Value::Null)];
+    let pending = [labelled("p", "x", Value::Null, json!({"spec": {"priority": 5}}))];
+    assert_eq!(told(&schedule(&nodes, &there, &pending, &none())), ["p on n without leaving"]);
+}
+
+#[test]
+fn a_pressure_counts_before_its_taint_is_written() {
+    let conditions = json!([{"type": "Ready", "status": "True"}, {"type": "DiskPressure", "status": "True"}]);
+    let nodes = [node("n", "4", "8Gi", 10, json!({"status": {"conditions": conditions}}))];
+    let decisions = told(&schedule(&nodes, &[], &[pod("p", "1", "1", Value::Null)], &none()));
+    assert!(decisions[0].contains("untolerated taint"), "{decisions:?}");
+}
+
+#[test]
 fn each_victim_is_named_once() {
     let nodes = [node("n", "2", "8Gi", 10, Value::Null)];
     let there = ["a", "b"].map(|name| pod(name, "1", "1", json!({"spec": {"nodeName": "n"}})));
