@@ -82,9 +82,13 @@ fn bound(claim: &PersistentVolumeClaim, of: ObjectRef, volume: Option<&Persisten
 fn unbound(claim: &PersistentVolumeClaim, of: ObjectRef, usage: &Usage, world: &World<'_>, taken: &mut BTreeSet<String>) -> Option<Step> {
     let name = |volume: &PersistentVolume| volume.metadata.name.clone().unwrap_or_default();
     // What an administrator or an earlier look has set aside for it.
-    if let Some(volume) = world.volumes.iter().find(|volume| is_for(volume, claim) && volume.metadata.deletion_timestamp.is_none()) {
-        let uid = volume.spec.as_ref().and_then(|spec| spec.claim_ref.as_ref()?.uid.as_deref()).unwrap_or_default();
-        if uid.is_empty() {
+    let has_uid = |volume: &PersistentVolume| {
+        volume.spec.as_ref().and_then(|spec| spec.claim_ref.as_ref()?.uid.as_deref()).is_some_and(|uid| !uid.is_empty())
+    };
+    // One that has this very claim waits for it, also when it is deleted; and its name is the only one that can be provisioned.
+    let stays = |volume: &PersistentVolume| volume.metadata.deletion_timestamp.is_none() || has_uid(volume);
+    if let Some(volume) = world.volumes.iter().find(|volume| is_for(volume, claim) && stays(volume)) {
+        if !has_uid(volume) {
             return Some(reserve(claim, volume, false));
         }
         let patch = json!({
@@ -236,7 +240,8 @@ pub fn volume(volume: &PersistentVolume, world: &World<'_>, index: &Index<'_>) -
     };
     let own = volume.metadata.annotations.as_ref().and_then(|all| all.get(PROVISIONED_BY)).map(String::as_str) == Some(PROVISIONER);
     let path = spec.host_path.as_ref().map(|source| source.path.clone()).unwrap_or_default();
-    let erasable = own && !path.is_empty() && spec.persistent_volume_reclaim_policy.as_deref() == Some("Delete");
+    // A copy under another name, by which somebody shares the directory, has the annotation too.
+    let erasable = own && path.rsplit('/').next() == Some(&of.name) && spec.persistent_volume_reclaim_policy.as_deref() == Some("Delete");
     // Whoever deletes a volume before its claim wants the directory gone as well. On a machine that is gone for good nobody removes it.
     let to_erase = || erasable && claimed.is_some() && world.nodes.iter().any(|node| reaches(volume, node));
     let deleted = volume.metadata.deletion_timestamp.is_some();

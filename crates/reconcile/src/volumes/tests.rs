@@ -230,12 +230,7 @@ fn directories_are_made_and_erased() {
 fn directories_go_whichever_is_deleted_first() {
     // (node of the directory, whether it is removed)
     for (node, erased) in [("b", true), ("gone", false)] {
-        let mut cluster = Cluster {
-            claims: vec![claim("a", json!({"storageClassName": "local"}))],
-            classes: vec![class("local", PROVISIONER, "Immediate")],
-            ..Cluster::default()
-        };
-        cluster.settle();
+        let mut cluster = provisioned();
         let here = json!([{"matchExpressions": [{"key": "kubernetes.io/hostname", "operator": "In", "values": [node]}]}]);
         merge(
             &mut cluster.volumes[0],
@@ -248,6 +243,34 @@ fn directories_go_whichever_is_deleted_first() {
         cluster.settle();
         assert_eq!((cluster.shown().as_str(), !cluster.erased.is_empty()), ("; ", erased), "{node}");
     }
+}
+
+/// A claim `a` with the directory that was made for it.
+fn provisioned() -> Cluster {
+    let (claims, classes) = (vec![claim("a", json!({"storageClassName": "local"}))], vec![class("local", PROVISIONER, "Immediate")]);
+    let mut cluster = Cluster { claims, classes, ..Cluster::default() };
+    cluster.settle();
+    cluster
+}
+
+#[test]
+fn a_volume_that_is_deleted_before_its_claim_names_it_is_bound() {
+    let mut cluster = provisioned();
+    cluster.claims[0] = claim("a", json!({"storageClassName": "local"}));
+    cluster.volumes[0]["metadata"]["finalizers"] = json!([VOLUME_PROTECTION]);
+    delete(&mut cluster.volumes[0]);
+    cluster.settle();
+    assert_eq!(cluster.shown(), "a=pvc-uid-a:Bound; pvc-uid-a:Bound");
+}
+
+#[test]
+fn a_copy_of_a_volume_does_not_take_its_directory_along() {
+    let mut cluster = provisioned();
+    let mut copy = cluster.volumes[0].clone();
+    merge(&mut copy, &json!({"metadata": {"name": "copy"}, "spec": {"claimRef": {"name": "gone", "uid": "gone"}}}));
+    cluster.volumes.push(copy);
+    cluster.settle();
+    assert_eq!((cluster.shown().as_str(), cluster.erased.len()), ("a=pvc-uid-a:Bound; pvc-uid-a:Bound copy:Failed", 0));
 }
 
 #[test]
