@@ -25,12 +25,13 @@ pub fn next(record: &BackoffRecord, new_failed: &[&Pod], new_succeeded: &[&Pod],
     let mut next = match new_succeeded.iter().map(|pod| pods::finish_time(pod)).max() {
         Some(success) => {
             let later: Vec<LastFailure> = failures.into_iter().filter(|failure| failure.at > success).collect();
-            BackoffRecord { failures: count(&later), last: later.into_iter().max() }
+            BackoffRecord { failures: count(&later), last: later.into_iter().max(), ignored: record.ignored.clone() }
         }
         None if failures.is_empty() => return record.clone(),
         None => BackoffRecord {
             failures: record.failures.saturating_add(count(&failures)),
             last: failures.into_iter().chain(record.last.clone()).max(),
+            ignored: record.ignored.clone(),
         },
     };
     // A Pod ends by the clock of its node. Where that is ahead, the Job would wait for the difference as well.

@@ -29,11 +29,13 @@ pub fn finished(job: &Job) -> bool {
 pub fn set(status: &mut JobStatus, type_: &str, value: &str, reason: &str, message: &str, now: Timestamp) -> bool {
     let conditions = status.conditions.get_or_insert_default();
     let time = Some(Time(whole_seconds(now)));
+    // As the API server keeps it.
+    let stored = |text: &str| (!text.is_empty()).then(|| text.to_owned());
     let new = JobCondition {
         type_: type_.to_owned(),
         status: value.to_owned(),
-        reason: Some(reason.to_owned()),
-        message: Some(message.to_owned()),
+        reason: stored(reason),
+        message: stored(message),
         last_probe_time: time.clone(),
         last_transition_time: time,
     };

@@ -41,6 +41,8 @@ impl Default for Settings {
 pub struct BackoffRecord {
     pub failures: u32,
     pub last: Option<LastFailure>,
+    /// UIDs of Pods among them whose failure is ignored, while they have their finalizer: no status says that they were seen.
+    pub ignored: BTreeSet<String>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -255,7 +257,7 @@ mod tests {
 
     fn with_failure(uid: &str, second: i64) -> Known {
         let last = Some(LastFailure { at: at(second), pod_uid: uid.into() });
-        Known { backoff: BackoffRecord { failures: 3, last }, ..Known::default() }
+        Known { backoff: BackoffRecord { failures: 3, last, ..BackoffRecord::default() }, ..Known::default() }
     }
 
     #[test]

@@ -16,7 +16,7 @@ pub fn strip<'a>(pod: &Pod, job: Option<&Job>, others: impl IntoIterator<Item = 
         return false;
     }
     match ownership::controller(&pod.metadata) {
-        Some(owner) if owner.kind != "Job" => false,
+        Some(owner) if owner.kind != "Job" || owner.api_version != "batch/v1" => false,
         Some(owner) => match job.filter(|job| ownership::uid(&job.metadata) == owner.uid) {
             Some(job) => managed(job, settings) && conditions::finished(job),
             None => true,

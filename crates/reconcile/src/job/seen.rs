@@ -12,6 +12,7 @@ use super::{
     outcome, per_index, pods,
     sync::Sync,
 };
+use crate::ownership;
 use k8s_openapi::api::core::v1::Pod;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -49,15 +50,19 @@ impl<'a> Seen<'a> {
             pods::succeeded(member.pod) && stored.is_some_and(|(stored, index)| stored.completed.contains(index))
         };
         let fresh = fresh.filter(|member| !is_noted(member));
-        let (new_failed, new_succeeded): (Vec<&Pod>, Vec<&Pod>) = fresh.map(|member| member.pod).partition(|pod| !pods::succeeded(pod));
+        let (mut new_failed, new_succeeded): (Vec<&Pod>, Vec<&Pod>) = fresh.map(|member| member.pod).partition(|pod| !pods::succeeded(pod));
         let succeeded = match &progress {
             Some(progress) => progress.completed.len(),
             None => tally.succeeded + (new_succeeded.len() + tally.uncounted_succeeded.len()) as i64,
         };
-        let against_limit = new_failed.iter().filter(|pod| failure_policy::verdict(sync.spec, pod) != Verdict::Ignore).count();
-        let failed = tally.failed + (against_limit + tally.uncounted_failed.len()) as i64;
+        let ignored = new_failed.iter().filter(|pod| failure_policy::verdict(sync.spec, pod) == Verdict::Ignore);
+        let ignored: BTreeSet<String> = ignored.map(|pod| ownership::uid(&pod.metadata).to_owned()).collect();
+        let failed = tally.failed + (new_failed.len() - ignored.len() + tally.uncounted_failed.len()) as i64;
         let backoff = match sync.spec.backoff_limit_per_index {
-            None => backoff::next(&sync.known.backoff, &new_failed, &new_succeeded, sync.now),
+            None => {
+                new_failed.retain(|pod| !sync.known.backoff.ignored.contains(ownership::uid(&pod.metadata)));
+                BackoffRecord { ignored, ..backoff::next(&sync.known.backoff, &new_failed, &new_succeeded, sync.now) }
+            }
             // The Pods' annotations are the record (4.7.4).
             Some(_) => sync.known.backoff.clone(),
         };
@@ -75,6 +80,20 @@ impl<'a> Seen<'a> {
 #[cfg(test)]
 mod tests {
     use super::super::{Stage, world::World};
+
+    #[test]
+    fn an_ignored_failure_whose_finalizer_stays_is_one_failure() {
+        let policy = serde_json::json!({"rules": [{"action": "Ignore", "onExitCodes": {"operator": "In", "values": [7]}}]});
+        let mut world = World::job(|spec| spec.pod_failure_policy = serde_json::from_value(policy).ok());
+        world.settle();
+        world.end_all(7);
+        for _ in 0..3 {
+            world.observe_all();
+            let plan = world.plan();
+            world.apply(&plan, plan.stages.iter().take_while(|stage| !matches!(stage, Stage::RemoveFinalizers(_))).count());
+        }
+        assert_eq!(world.known.backoff.failures, 1);
+    }
 
     #[test]
     fn a_success_whose_finalizer_stays_ends_no_later_delay() {

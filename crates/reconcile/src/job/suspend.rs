@@ -16,14 +16,15 @@ pub fn suspended(spec: &JobSpec) -> bool {
 
 /// Sets the Suspended condition; returns (reason, message) of the Event when it changed.
 pub fn update(spec: &JobSpec, status: &mut JobStatus, now: Timestamp) -> Option<(&'static str, &'static str)> {
-    let exists = status.conditions.iter().flatten().any(|condition| condition.type_ == conditions::SUSPENDED);
     if suspended(spec) {
         let changed = conditions::set(status, conditions::SUSPENDED, "True", "JobSuspended", "Job suspended", now);
         // Another controller may have suspended the Job and left this. Some API servers refuse to replace it when the Job goes on.
         status.start_time = None;
         return changed.then_some(("Suspended", "Job suspended"));
     }
-    if exists && conditions::set(status, conditions::SUSPENDED, "False", "JobResumed", "Job resumed", now) {
+    // Of a Job that was not suspended the start time may not change, whatever somebody has written into this condition.
+    if conditions::holds(status, conditions::SUSPENDED).is_some() {
+        conditions::set(status, conditions::SUSPENDED, "False", "JobResumed", "Job resumed", now);
         status.start_time = Some(Time(whole_seconds(now)));
         return Some(("Resumed", "Job resumed"));
     }
@@ -33,6 +34,16 @@ pub fn update(spec: &JobSpec, status: &mut JobStatus, now: Timestamp) -> Option<
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_a_job_that_was_suspended_is_resumed() {
+        for (value, is_resumed) in [("True", true), ("False", false), ("Unknown", false)] {
+            let mut status = JobStatus::default();
+            conditions::set(&mut status, conditions::SUSPENDED, value, "SomebodyElses", "", Timestamp::UNIX_EPOCH);
+            let told = update(&JobSpec::default(), &mut status, Timestamp::UNIX_EPOCH);
+            assert_eq!((told.is_some(), status.start_time.is_some()), (is_resumed, is_resumed), "{value}");
+        }
+    }
 
     /// Upstream's controller left the start time there, and API servers of 1.32 to 1.34 then refused the new one (its issue 134521).
     #[test]
