@@ -87,7 +87,7 @@ async fn whole<K: Resource + Clone>(
 
 /// Deletes the object `name`; what it was is not read.
 pub async fn delete<K: Resource + Clone>(api: &Api<K>, name: &str, parameters: &DeleteParams) -> Result<(), Error> {
-    let mut request = kube::core::Request::new(api.resource_url()).delete(name, parameters).map_err(Error::BuildRequest)?;
+    let mut request = kube::core::Request::new(api.resource_url()).delete(&escape(name), parameters).map_err(Error::BuildRequest)?;
     request.headers_mut().insert(header::ACCEPT, HeaderValue::from_static(METADATA));
     api.clone().into_client().request_text(request).await.map(drop)
 }
@@ -106,7 +106,7 @@ where
     if !is_conflict(&refused) {
         return Err(refused);
     }
-    match api.get_metadata_opt(name).await? {
+    match api.get_metadata_opt(&escape(name)).await? {
         Some(present) if present.metadata.uid.as_deref() == Some(uid) => Err(refused),
         _ => Ok(()),
     }

@@ -95,7 +95,7 @@ impl Shell {
         let plan = reconcile(&self.secrets.by_index(TOKENS, NAMESPACE), info.as_deref(), now);
         let secrets: Api<Secret> = Api::namespaced(self.client.clone(), NAMESPACE);
         for expired in &plan.delete {
-            writes::delete(&secrets, expired, PropagationPolicy::Background, None).await?;
+            writes::delete(&secrets, expired, PropagationPolicy::Background).await?;
         }
         if let Some(info) = info.filter(|_| !plan.entries.is_empty()) {
             let api: Api<ConfigMap> = Api::namespaced(self.client.clone(), CLUSTER_INFO_NAMESPACE);

@@ -97,7 +97,7 @@ impl Shell {
         let expiry = expiry(&request);
         let written = if expiry.is_some_and(|at| at <= now) {
             let api: Api<CertificateSigningRequest> = Api::all(self.client.clone());
-            writes::delete(&api, &ObjectRef::of(&request.metadata), PropagationPolicy::Background, None).await.map(drop)
+            writes::delete(&api, &ObjectRef::of(&request.metadata), PropagationPolicy::Background).await.map(drop)
         } else {
             self.advance(&request).await
         };

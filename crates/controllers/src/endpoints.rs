@@ -149,7 +149,7 @@ impl Shell {
         }
         for name in &plan.delete {
             if let Some(slice) = self.slices.get(&format!("{namespace}/{name}")) {
-                writes::delete(&slices, &ObjectRef::of(&slice.metadata), PropagationPolicy::Background, None).await?;
+                writes::delete(&slices, &ObjectRef::of(&slice.metadata), PropagationPolicy::Background).await?;
             }
         }
         if let Some(next) = plan.endpoints {
@@ -166,7 +166,7 @@ impl Shell {
 
 async fn delete_if_ours(api: &Api<Endpoints>, present: Option<&Endpoints>) -> Result<(), kube::Error> {
     if let Some(present) = present.filter(|present| is_ours(&present.metadata)) {
-        writes::delete(api, &ObjectRef::of(&present.metadata), PropagationPolicy::Background, None).await?;
+        writes::delete(api, &ObjectRef::of(&present.metadata), PropagationPolicy::Background).await?;
     }
     Ok(())
 }

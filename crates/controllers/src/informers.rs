@@ -5,6 +5,7 @@
 use crate::{
     Tasks, cached_pods, finished_jobs,
     registry::{self, OnlyMetadata},
+    unreadable,
 };
 use k8s_openapi::{
     api::{
@@ -152,9 +153,11 @@ pub fn claim_reference(volume: &PersistentVolume) -> String {
 impl Informers {
     pub fn new(client: &Client) -> Self {
         let mut informers = Self::without_indexes(client);
+        informers.cron_jobs.informer.set_decoder(unreadable::whole);
+        informers.jobs.informer.set_decoder(unreadable::whole);
         informers.jobs.informer.set_transform(finished_jobs::reduce);
         let pods = &mut informers.pods.informer;
-        pods.set_decoder(cached_pods::decode);
+        pods.set_decoder(unreadable::pod);
         pods.set_transform(cached_pods::reduce);
         pods.add_index(BY_JOB, |pod: &Pod| {
             let owner = ownership::controller(&pod.metadata).filter(|owner| owner.kind == "Job" && !settled(pod));

@@ -25,6 +25,7 @@ mod registry;
 pub mod scheduling;
 mod selecting_services;
 mod ttl;
+mod unreadable;
 mod volumes;
 mod work;
 mod writes;

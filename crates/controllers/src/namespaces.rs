@@ -98,7 +98,7 @@ impl Shell {
                 return Ok(Again::No);
             }
             for some in staying.chunks(crate::limits::REQUESTS_PER_STAGE) {
-                writes::each(some.iter().map(|object| writes::delete(&api, object, PropagationPolicy::Background, None)).collect()).await?;
+                writes::each(some.iter().map(|object| writes::delete(&api, object, PropagationPolicy::Background)).collect()).await?;
             }
             let pods = resource.kind == "Pod" && resource.group.is_empty();
             let (finalizers, wait) = if pods { self.pods(&name).await? } else { (finalizers(&api).await?, false) };

@@ -193,7 +193,7 @@ impl Shell {
         let mut shown = seen.iter().flat_map(|seen| &seen.pods).filter(|shown| shown.metadata.uid.as_deref() == Some(&pod.uid));
         let generation = shown.next().and_then(|shown| shown.metadata.generation);
         writes::disrupt(&api, pod, writes::disruption_target(generation, "DeletionByTaintManager", EVICTION_MESSAGE, now)).await?;
-        writes::delete(&api, pod, PropagationPolicy::Background, None).await?;
+        writes::delete(&api, pod, PropagationPolicy::Background).await?;
         if let Some(pod) = seen.iter().flat_map(|seen| &seen.pods).find(|shown| shown.metadata.uid.as_deref() == Some(&pod.uid)) {
             let name = pod.metadata.name.as_deref().unwrap_or_default();
             let message = format!("Marking for deletion Pod {}/{name}", pod.metadata.namespace.as_deref().unwrap_or_default());

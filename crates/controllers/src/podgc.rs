@@ -11,7 +11,7 @@ use crate::{
 };
 use futures::{StreamExt, stream};
 use k8s_openapi::api::core::v1::{Node, Pod};
-use kube::{Api, Client, api::PropagationPolicy};
+use kube::{Api, Client};
 use piecework_client::{
     clock::Clock,
     informer::{Cache, Delta, object_key},
@@ -102,7 +102,7 @@ impl Shell {
                 outcome => drop(outcome?),
             }
         }
-        writes::delete(&api, &removal.pod, PropagationPolicy::Background, Some(0)).await.map(drop)
+        writes::delete_at_once(&api, &removal.pod).await.map(drop)
     }
 
     /// Only as it was seen: it may be marked anew.

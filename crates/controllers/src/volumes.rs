@@ -161,7 +161,9 @@ async fn erase(host: &HostVolumes, path: &Path) -> Result<(), StepError> {
                 }
                 return Err(io::Error::other(format!("is not in {}, so it is not removed", directory.display())));
             }
-            piecework_removal::remove_tree(&path)
+            let removed = piecework_removal::remove_tree(&path);
+            // The volume goes next, durably: a directory that a loss of power brought back would be nobody's.
+            std::fs::File::open(&directory)?.sync_all().and(removed)
         }
     };
     match tokio::task::spawn_blocking(remove).await.unwrap_or_else(|error| Err(io::Error::other(error))) {
@@ -357,7 +359,7 @@ impl Shell {
                 let affinity = self.storage.volumes.get(&volume.name).and_then(|known| known.spec.as_ref()?.node_affinity.clone());
                 if let Some(host) = self.host.as_ref().filter(|host| affinity == Some(only_on(&host.node))) {
                     erase(host, Path::new(&path)).await?;
-                    writes::delete(&volumes, &volume, PropagationPolicy::Background, None).await?;
+                    writes::delete(&volumes, &volume, PropagationPolicy::Background).await?;
                     // Last: it keeps a volume that somebody deleted while its directory was in use.
                     writes::remove_finalizer(&volumes, &volume, VOLUME_PROTECTION, false).await?;
                 }

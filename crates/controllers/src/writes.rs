@@ -84,13 +84,17 @@ pub async fn disrupt(api: &Api<Pod>, pod: &ObjectRef, target: Value) -> Result<(
     patch_status::<Pod>(api, &pod.name, FIELD_MANAGER, &Patch::Strategic(document)).await.map(drop)
 }
 
-/// DELETE of exactly that object. `grace` None: its own grace period.
-pub async fn delete<K>(api: &Api<K>, object: &ObjectRef, propagation: PropagationPolicy, grace: Option<u32>) -> Result<Done, Error>
+/// DELETE of exactly that object, with its own grace period.
+pub async fn delete<K>(api: &Api<K>, object: &ObjectRef, propagation: PropagationPolicy) -> Result<Done, Error>
 where
     K: Resource + DeserializeOwned + Clone + Debug,
 {
-    let preconditions = Preconditions { uid: Some(object.uid.clone()), resource_version: None };
-    delete_if(api, object, propagation, grace, preconditions, false).await
+    delete_if(api, object, DeleteParams { propagation_policy: Some(propagation), ..DeleteParams::default() }, false).await
+}
+
+/// DELETE of exactly that Pod, without a grace period. What becomes of its dependents stays as somebody has chosen it.
+pub async fn delete_at_once(api: &Api<Pod>, pod: &ObjectRef) -> Result<Done, Error> {
+    delete_if(api, pod, DeleteParams::default().grace_period(0), false).await
 }
 
 /// DELETE of that object if it is still as the decision saw it. For decisions about its owners: one whose reference was dropped in the
@@ -99,27 +103,16 @@ pub async fn delete_as_seen<K>(api: &Api<K>, object: &ObjectRef, propagation: Pr
 where
     K: Resource + DeserializeOwned + Clone + Debug,
 {
-    let preconditions = Preconditions { uid: Some(object.uid.clone()), resource_version: Some(object.resource_version.clone()) };
-    delete_if(api, object, propagation, None, preconditions, true).await
+    delete_if(api, object, DeleteParams { propagation_policy: Some(propagation), ..DeleteParams::default() }, true).await
 }
 
-async fn delete_if<K>(
-    api: &Api<K>,
-    object: &ObjectRef,
-    propagation: PropagationPolicy,
-    grace: Option<u32>,
-    preconditions: Preconditions,
-    versioned: bool,
-) -> Result<Done, Error>
+async fn delete_if<K>(api: &Api<K>, object: &ObjectRef, parameters: DeleteParams, versioned: bool) -> Result<Done, Error>
 where
     K: Resource + DeserializeOwned + Clone + Debug,
 {
-    let parameters = DeleteParams {
-        grace_period_seconds: grace,
-        propagation_policy: Some(propagation),
-        preconditions: Some(preconditions),
-        ..DeleteParams::default()
-    };
+    let preconditions =
+        Preconditions { uid: Some(object.uid.clone()), resource_version: versioned.then(|| object.resource_version.clone()) };
+    let parameters = parameters.preconditions(preconditions);
     match metadata_only::delete(api, &object.name, &parameters).await {
         Ok(()) => Ok(Done::Now),
         Err(error) => finish(api, object, error, versioned).await,

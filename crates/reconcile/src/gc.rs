@@ -4,7 +4,8 @@
 //! Each object answers for itself: an owner that goes away only means that its dependents are looked at again.
 
 use crate::ownership::{self, ObjectRef, has_finalizer};
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
+use std::collections::BTreeSet;
 
 pub const FOREGROUND_FINALIZER: &str = "foregroundDeletion";
 pub const ORPHAN_FINALIZER: &str = "orphan";
@@ -106,6 +107,17 @@ pub fn blocks(dependent: &ObjectMeta, owner: &ObjectMeta) -> bool {
     references.any(|reference| reference.uid == ownership::uid(owner) && reference.block_owner_deletion == Some(true))
 }
 
+/// UIDs of an object and of all whose deletion in the foreground waits for it, also by way of others. It must not wait for one of these
+/// itself. `owner`: what a reference names, seen from a namespace.
+pub fn waiting_for(object: &ObjectMeta, owner: impl Fn(&OwnerReference, Option<&str>) -> Option<ObjectMeta>) -> BTreeSet<String> {
+    let (mut found, mut next) = (BTreeSet::from([ownership::uid(object).to_owned()]), vec![object.clone()]);
+    while let Some(object) = next.pop() {
+        let owners = object.owner_references.iter().flatten().filter_map(|reference| owner(reference, object.namespace.as_deref()));
+        next.extend(owners.filter(|owner| !stays(&owner) && blocks(&object, owner) && found.insert(ownership::uid(owner).to_owned())));
+    }
+    found
+}
+
 /// The finalizer goes when no dependent that blocks is left; the dependents delete themselves (their owner is `Waiting`).
 fn finish_foreground(object: &ObjectMeta, dependents: &[&ObjectMeta]) -> Vec<Step> {
     if dependents.iter().any(|dependent| blocks(dependent, object)) {
@@ -119,7 +131,7 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
     use OwnerState::{Absent, Solid, Waiting};
-    use k8s_openapi::apimachinery::pkg::apis::meta::v1::{OwnerReference, Time};
+    use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 
     fn object(uid: &str, owners: &[(&str, bool)], finalizers: &[&str], deleting: bool) -> ObjectMeta {
         let reference = |(uid, block): &(&str, bool)| OwnerReference {

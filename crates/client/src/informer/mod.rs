@@ -37,8 +37,8 @@ pub const LIST_PAGE: u32 = 500;
 pub const LIST_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long the server may take to answer that a watch has begun.
 pub const WATCH_START_TIMEOUT: Duration = Duration::from_secs(30);
-/// How long the server is asked to keep one watch open.
-pub const WATCH_SECONDS: u32 = 290;
+/// How long the server is asked to keep one watch open. A dead one must be found well before a Job stops waiting to see its new Pods.
+pub const WATCH_SECONDS: u32 = 140;
 /// A watch that is silent for longer than it may last is a dead connection.
 pub const WATCH_SILENCE: Duration = Duration::from_secs(WATCH_SECONDS as u64 + 10);
 /// A watch that ended sooner, without any event, counts as a failure.

@@ -103,7 +103,7 @@ impl Run<'_> {
     }
 
     async fn delete(&self, job: &ObjectRef) -> Result<(), Error> {
-        match writes::delete(&self.jobs, job, PropagationPolicy::Background, None).await {
+        match writes::delete(&self.jobs, job, PropagationPolicy::Background).await {
             Ok(Done::Now) => self.tell(Event::normal("SuccessfulDelete", format!("Deleted job {}", job.name))),
             Ok(Done::WasGone) => {}
             Err(error) => {

@@ -82,7 +82,8 @@ struct Controller {
 
 impl Controller {
     async fn sync(&self, key: String) -> Result<Again, kube::Error> {
-        let Some(cached) = self.cron_jobs.get(&key) else { return Ok(Again::No) };
+        // Without a schedule: see `unreadable`.
+        let Some(cached) = self.cron_jobs.get(&key).filter(|cached| !cached.spec.schedule.is_empty()) else { return Ok(Again::No) };
         let uid = ownership::uid(&cached.metadata);
         let mut jobs = self.jobs.by_index(BY_OWNER, uid);
         self.look_for_doubted(&cached, &mut jobs).await?;
@@ -115,7 +116,7 @@ impl Controller {
         Ok(())
     }
 
-    /// Listed Jobs that are not in the cache, and not at the API server either.
+    /// Listed Jobs that are not in the cache, and not at the API server either, or no longer this CronJob's: their end would never be seen.
     async fn gone(&self, cron_job: &CronJob, jobs: &[Arc<Job>]) -> Result<BTreeSet<String>, kube::Error> {
         let api: Api<Job> = Api::namespaced(self.client.clone(), cron_job.metadata.namespace.as_deref().unwrap_or_default());
         let mut gone = BTreeSet::new();
@@ -125,7 +126,7 @@ impl Controller {
             let found = found.inspect_err(|error| {
                 self.applier.tell(cron_job, cron::Event::warning("FailedGet", format!("Get job: {}", said(error))));
             })?;
-            if found.is_none_or(|job| ownership::uid(&job.metadata) != uid) {
+            if found.is_none_or(|job| ownership::uid(&job.metadata) != uid || !cron::child::controlled(cron_job, &job)) {
                 gone.insert(uid);
             }
         }

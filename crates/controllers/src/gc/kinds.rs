@@ -19,7 +19,7 @@ trait Objects: Send + Sync {
     /// Whether this very object is there, and is to stay.
     fn stays(&self, key: &str, uid: &str) -> bool;
     fn owned_by(&self, uid: &str) -> Vec<ObjectMeta>;
-    fn blocker_of(&self, owner: &ObjectMeta) -> Option<ObjectMeta>;
+    fn find_owned(&self, uid: &str, wanted: &dyn Fn(&ObjectMeta) -> bool) -> Option<ObjectMeta>;
     fn synced(&self) -> BoxFuture<'_, ()>;
 }
 
@@ -41,9 +41,8 @@ impl<K: Followed> Objects for Cache<K> {
         self.by_index(BY_OWNER, uid).iter().map(|object| object.meta().clone()).collect()
     }
 
-    fn blocker_of(&self, owner: &ObjectMeta) -> Option<ObjectMeta> {
-        let blocks = |object: &K| may_depend(object.meta(), owner) && gc::blocks(object.meta(), owner);
-        self.find_by_index(BY_OWNER, ownership::uid(owner), blocks).map(|object| object.meta().clone())
+    fn find_owned(&self, uid: &str, wanted: &dyn Fn(&ObjectMeta) -> bool) -> Option<ObjectMeta> {
+        self.find_by_index(BY_OWNER, uid, |object| wanted(object.meta())).map(|object| object.meta().clone())
     }
 
     fn synced(&self) -> BoxFuture<'_, ()> {
@@ -103,10 +102,9 @@ impl Kinds {
         self.kinds[kind].namespaced
     }
 
-    /// Kinds that can have owners in a namespace.
-    pub fn dependent_kinds(&self) -> impl Iterator<Item = usize> + use<> {
-        let namespaced: Vec<usize> = (0..self.kinds.len()).filter(|kind| self.namespaced(*kind)).collect();
-        namespaced.into_iter()
+    /// Kinds that can depend on this one.
+    pub fn dependent_kinds(&self, owner: &ObjectMeta) -> Vec<usize> {
+        (0..self.kinds.len()).filter(|kind| owner.namespace.is_none() || self.namespaced(*kind)).collect()
     }
 
     pub fn get(&self, kind: usize, key: &str) -> Option<ObjectMeta> {
@@ -141,8 +139,20 @@ impl Kinds {
     }
 
     /// One of the dependents for which a deletion in the foreground waits.
-    pub fn blocker(&self, owner: &ObjectMeta) -> Option<(usize, ObjectMeta)> {
-        self.kinds.iter().enumerate().find_map(|(index, kind)| Some((index, kind.objects.blocker_of(owner)?)))
+    pub fn blocker(&self, key: &Key, owner: &ObjectMeta) -> Option<(usize, ObjectMeta)> {
+        let waiting = gc::waiting_for(owner, |reference, namespace| {
+            let (kind, key) = self.owner_key(reference, namespace)?;
+            self.get(kind, &key)
+        });
+        // Whoever names the owner by its UID alone is never told of its deletion, nor is the owner told of its.
+        let names = |object: &ObjectMeta| {
+            let mut references = object.owner_references.iter().flatten();
+            references.any(|reference| self.owner_key(reference, object.namespace.as_deref()).as_ref() == Some(key))
+        };
+        let blocks = |object: &ObjectMeta| {
+            may_depend(object, owner) && gc::blocks(object, owner) && !waiting.contains(ownership::uid(object)) && names(object)
+        };
+        self.kinds.iter().enumerate().find_map(|(index, kind)| Some((index, kind.objects.find_owned(ownership::uid(owner), &blocks)?)))
     }
 
     /// Where the owner would be; None for a kind that is not followed.

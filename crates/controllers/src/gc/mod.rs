@@ -156,7 +156,7 @@ impl Collector {
         let dependents = match &listing {
             Some(listing) => self.live_dependents(&object, listing),
             // One is enough to go on waiting, and each of a large Job's Pods that goes brings the Job here.
-            None if object.deletion_timestamp.is_some() => self.kinds.blocker(&object).into_iter().collect(),
+            None if object.deletion_timestamp.is_some() => self.kinds.blocker(&(kind, key), &object).into_iter().collect(),
             None => self.kinds.dependents(&object),
         };
         let (mut owners, mut again) = (Vec::new(), Again::No);
@@ -197,7 +197,7 @@ impl Collector {
             return Ok(listing);
         }
         let mut listing = Listing::default();
-        for kind in self.kinds.dependent_kinds() {
+        for kind in self.kinds.dependent_kinds(owner) {
             let list = self.api(kind, owner.namespace.as_deref()).list_metadata(&ListParams::default()).await?;
             let revision = list.metadata.resource_version.as_deref().and_then(|version| version.parse().ok());
             listing.add(kind, revision, list.items.into_iter().map(|object| object.metadata));

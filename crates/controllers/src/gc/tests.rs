@@ -12,7 +12,7 @@ use crate::{
 };
 use axum::{Router, extract::Request, http::Method, response::Response};
 use futures::future::try_join_all;
-use k8s_openapi::api::core::v1::ConfigMap;
+use k8s_openapi::{api::core::v1::ConfigMap, apimachinery::pkg::apis::meta::v1::ObjectMeta};
 use kube::{
     Api, Client,
     api::{DeleteParams, PostParams, PropagationPolicy},
@@ -124,7 +124,8 @@ async fn owners_that_are_let_go_together_share_one_look_at_the_namespace() {
     let before = reads.load(Ordering::Relaxed);
     let kind = collector.kinds.index("v1", "ConfigMap").unwrap();
     try_join_all((0..OWNERS).map(|number| collector.sync((kind, format!("default/owner-{number}"))))).await.unwrap();
-    assert_eq!(reads.load(Ordering::Relaxed) - before, collector.kinds.dependent_kinds().count());
+    let in_a_namespace = ObjectMeta { namespace: Some("default".into()), ..ObjectMeta::default() };
+    assert_eq!(reads.load(Ordering::Relaxed) - before, collector.kinds.dependent_kinds(&in_a_namespace).len());
     for number in 0..OWNERS {
         let owned = api.get(&format!("owned-{number}")).await.unwrap();
         assert!(owned.metadata.owner_references.unwrap_or_default().is_empty());

@@ -217,7 +217,7 @@ impl Run<'_> {
             if uncounted {
                 self.strip(pod, true).await?;
             }
-            writes::delete(&self.pods, pod, PropagationPolicy::Background, None).await.map_err(request("delete a Pod"))
+            writes::delete(&self.pods, pod, PropagationPolicy::Background).await.map_err(request("delete a Pod"))
         };
         match outcome.await {
             Ok(Done::Now) => {

@@ -207,6 +207,8 @@ fn watch_jobs(
         }
         if gone {
             memory.forget(uid);
+            // Another one of its name may be there before anybody looks.
+            refused.leave(&object_key(&job.metadata));
         }
         if let Delta::Updated { old, new } = delta
             && old.metadata.generation != new.metadata.generation

@@ -30,6 +30,10 @@ impl Orphans {
         let Some(pod) = self.pods.get(&key).filter(|pod| ownership::has_finalizer(&pod.metadata, TRACKING_FINALIZER)) else {
             return Ok(Again::No);
         };
+        // Its Job may only have been listed after it.
+        if super::has_live_job(&self.jobs, &pod) {
+            return Ok(Again::No);
+        }
         let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
         let job = match ownership::controller(&pod.metadata) {
             Some(owner) if owner.kind == "Job" => find(&Api::<Job>::namespaced(self.client.clone(), namespace), &owner.name).await?,
@@ -38,7 +42,9 @@ impl Orphans {
         let others = adoption::candidates(&self.jobs, &pod);
         if orphan::strip(&pod, job.as_ref(), others.iter().map(AsRef::as_ref), &self.settings) {
             let pods: Api<Pod> = Api::namespaced(self.client.clone(), namespace);
-            writes::remove_finalizer(&pods, &ObjectRef::of(&pod.metadata), TRACKING_FINALIZER, false).await?;
+            // One that stays may be adopted meanwhile, and then the finalizer is its new Job's.
+            let unchanged = pod.metadata.deletion_timestamp.is_none();
+            writes::remove_finalizer(&pods, &ObjectRef::of(&pod.metadata), TRACKING_FINALIZER, unchanged).await?;
         }
         Ok(Again::No)
     }

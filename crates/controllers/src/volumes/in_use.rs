@@ -31,7 +31,8 @@ pub(super) fn keys_of_claim(claim: &PersistentVolumeClaim) -> Vec<String> {
 }
 
 /// The keys of the Pods that may run in namespaces where a claim is to lose its protection. The cache of Pods has a watch of its own, and
-/// may be behind. A Pod that is bound after this list does no harm: its node refuses a claim that is being deleted.
+/// may be behind. A Pod that is bound after this list is refused by its node once the protection is gone. Until then it can start, as
+/// upstream.
 pub(super) async fn now(client: &Client, steps: &[Step]) -> Result<BTreeSet<String>, kube::Error> {
     let namespaces: BTreeSet<&str> =
         steps.iter().filter_map(|step| if let Step::Unprotect { claim, .. } = step { Some(&*claim.namespace) } else { None }).collect();

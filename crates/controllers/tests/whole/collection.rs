@@ -91,6 +91,10 @@ async fn a_namespace_is_emptied() {
         .unwrap();
     let pods: Api<Pod> = Api::namespaced(cluster.client.clone(), "work");
     list_when(&pods, |pods| running(&pods.values().cloned().collect::<Vec<_>>(), 2)).await;
+    let roles: Api<k8s_openapi::api::rbac::v1::Role> = Api::namespaced(cluster.client.clone(), "work");
+    for name in ["read only", "who?", "a#b"] {
+        roles.create(&PostParams::default(), &serde_json::from_value(json!({"metadata": {"name": name}})).unwrap()).await.unwrap();
+    }
     namespaces.delete("work", &DeleteParams::default()).await.unwrap();
     list_when(&namespaces, |all| !all.contains_key("work")).await;
     assert!(pods.list(&Default::default()).await.unwrap().items.is_empty());
@@ -197,6 +201,30 @@ async fn owners_in_a_circle_go_together() {
     }
     api.delete("one", &DeleteParams::foreground()).await.unwrap();
     list_when(&api, |all| !all.contains_key("one") && !all.contains_key("other")).await;
+}
+
+#[tokio::test]
+async fn no_deletion_waits_for_itself_or_for_who_does_not_name_it() {
+    let mut cluster = Cluster::start().await;
+    cluster.stop_controllers();
+    let api: Api<ConfigMap> = Api::default_namespaced(cluster.client.clone());
+    // (object, its owner, the kind that it takes that for)
+    let rows = [("a", "b", "ConfigMap"), ("b", "a", "ConfigMap"), ("own", "own", "ConfigMap"), ("mistaken", "own", "Map")];
+    for (name, ..) in rows {
+        api.create(&PostParams::default(), &serde_json::from_value(json!({"metadata": {"name": name}})).unwrap()).await.unwrap();
+    }
+    for (name, owner, kind) in rows {
+        let uid = api.get(owner).await.unwrap().metadata.uid;
+        let reference = json!({"apiVersion": "v1", "kind": kind, "name": owner, "uid": uid, "blockOwnerDeletion": true});
+        api.patch(name, &Default::default(), &kube::api::Patch::Merge(json!({"metadata": {"ownerReferences": [reference]}})))
+            .await
+            .unwrap();
+    }
+    for name in ["a", "b", "own"] {
+        api.delete(name, &DeleteParams::foreground()).await.unwrap();
+    }
+    cluster.restart_controllers();
+    list_when(&api, |all| ["a", "b", "own"].iter().all(|name| !all.contains_key(*name))).await;
 }
 
 /// spec/api.md 6.6: such an owner counts as absent, and whoever wrote the reference is told.

@@ -129,6 +129,16 @@ async fn a_listed_job_that_vanished_is_taken_off() {
     object_when(&cron_jobs(&cluster), "tick", |now| !active(now).is_empty() && active(now) != active(&cron_job)).await;
 }
 
+#[tokio::test]
+async fn a_job_that_was_taken_away_forbids_no_other() {
+    let cluster = Cluster::with_node().await;
+    create(&cluster, "@every 1s", None, json!({"concurrencyPolicy": "Forbid"})).await;
+    let cron_job = object_when(&cron_jobs(&cluster), "tick", |cron_job| !active(cron_job).is_empty()).await;
+    let taken = kube::api::Patch::Merge(json!({"metadata": {"ownerReferences": null}}));
+    cluster.jobs().patch(&active(&cron_job)[0], &Default::default(), &taken).await.unwrap();
+    object_when(&cron_jobs(&cluster), "tick", |now| !active(now).is_empty() && active(now) != active(&cron_job)).await;
+}
+
 /// Worked case 18, with seconds for minutes: after a stop of the controllers one Job makes up for all that was missed.
 #[tokio::test]
 async fn after_a_stop_one_job_makes_up_for_all() {
