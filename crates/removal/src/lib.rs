@@ -18,14 +18,13 @@ use std::{
 
 use nix::{
     errno::Errno,
-    fcntl::{OFlag, OpenHow, ResolveFlag, openat2, renameat},
+    fcntl::{OFlag, OpenHow, ResolveFlag, openat2},
+    sys::stat::fstat,
     unistd::{UnlinkatFlags, Whence, lseek, unlinkat},
 };
 
-/// Directories within each other that are removed where they are, each with an open file. Deeper ones move to the top first.
+/// Directories within each other that stay open while they are emptied. From deeper ones the way back is `..`, and they are read again.
 const MAX_DEPTH: usize = 32;
-/// Times that one tree is gone through; each takes `MAX_DEPTH` levels away. More are only needed while somebody makes new ones.
-const MAX_PASSES: usize = 100_000;
 /// Bytes of entries that are read at a time.
 const LISTING_BYTES: usize = 4 << 10;
 
@@ -43,32 +42,18 @@ pub fn remove_tree(path: &Path) -> io::Result<()> {
         Err(Errno::ENOENT) => return Err(Errno::ENOENT.into()),
         opened => opened.map_err(|error| failure(&above, &name, error))?,
     };
-    let mut removal = Removal { top: &top, names: 0, moved: false, failure: None };
-    let mut listing = vec![0; LISTING_BYTES];
-    for _ in 0..MAX_PASSES {
-        removal.empty(&top, 0, &mut listing);
-        if !take(&mut removal.moved) {
-            removal.note(unlink(&above, &name, UnlinkatFlags::RemoveDir), &above, &name);
-            return removal.failure.map_or(Ok(()), Err);
-        }
-        // What failed may have waited for room at the top.
-        removal.failure = None;
-        lseek(top.as_raw_fd(), 0, Whence::SeekSet)?;
-    }
-    Err(io::Error::other(format!("{}: somebody makes directories in it faster than they go", path.display())))
+    let mut removal = Removal { failure: None };
+    removal.empty(&top, 0, &mut vec![0; LISTING_BYTES]);
+    removal.note(unlink(&above, &name, UnlinkatFlags::RemoveDir), &above, &name);
+    removal.failure.map_or(Ok(()), Err)
 }
 
-struct Removal<'a> {
-    top: &'a OwnedFd,
-    /// The last name that was tried for a directory that moves to the top.
-    names: u64,
-    /// Whether this pass has moved any.
-    moved: bool,
-    /// The first of this pass; others mostly follow from it.
+struct Removal {
+    /// The first; others mostly follow from it.
     failure: Option<io::Error>,
 }
 
-impl Removal<'_> {
+impl Removal {
     /// Empties a directory as far as it goes.
     fn empty(&mut self, directory: &OwnedFd, depth: usize, listing: &mut [u8]) {
         loop {
@@ -80,18 +65,13 @@ impl Removal<'_> {
             let mut directories: Vec<CString> = Vec::new();
             for (kind, name) in entries(&listing[..length]) {
                 match kind {
-                    _ if matches!(name.to_bytes(), b"." | b"..") => {}
                     // Some filesystems do not tell the kind.
                     libc::DT_DIR | libc::DT_UNKNOWN => directories.push(name.to_owned()),
                     _ => self.note(unlink(directory, name, UnlinkatFlags::NoRemoveDir), directory, name),
                 }
             }
             for name in &directories {
-                if depth < MAX_DEPTH {
-                    self.remove(directory, name, depth + 1, listing);
-                } else {
-                    self.raise(directory, name);
-                }
+                self.remove(directory, name, depth + 1, listing);
             }
         }
     }
@@ -99,7 +79,11 @@ impl Removal<'_> {
     fn remove(&mut self, parent: &OwnedFd, name: &CStr, depth: usize, listing: &mut [u8]) {
         let removed = match open(parent, name) {
             Ok(directory) => {
-                self.empty(&directory, depth, listing);
+                if depth < MAX_DEPTH {
+                    self.empty(&directory, depth, listing);
+                } else if let Err(error) = empty_deep(directory, listing) {
+                    self.failure.get_or_insert(error);
+                }
                 unlink(parent, name, UnlinkatFlags::RemoveDir)
             }
             Err(Errno::ENOTDIR | Errno::ELOOP) => unlink(parent, name, UnlinkatFlags::NoRemoveDir),
@@ -108,29 +92,65 @@ impl Removal<'_> {
         self.note(removed, parent, name);
     }
 
-    /// Moves a directory to the top, where the next pass finds it.
-    fn raise(&mut self, parent: &OwnedFd, name: &CStr) {
-        loop {
-            self.names += 1;
-            let new = self.names.to_string();
-            match renameat(Some(parent.as_raw_fd()), name, Some(self.top.as_raw_fd()), new.as_str()) {
-                // Something of the tree's own has this name.
-                Err(Errno::EEXIST | Errno::ENOTEMPTY | Errno::ENOTDIR | Errno::EISDIR) => {}
-                Err(error) => return self.note(Err(error), parent, name),
-                Ok(()) => {
-                    self.moved = true;
-                    return;
-                }
-            }
-        }
-    }
-
     fn note(&mut self, result: nix::Result<()>, parent: &OwnedFd, name: &CStr) {
         match result {
             // Gone is gone, whoever removed it.
             Ok(()) | Err(Errno::ENOENT) => {}
             Err(error) => {
                 self.failure.get_or_insert_with(|| failure(parent, name, error));
+            }
+        }
+    }
+}
+
+/// Empties a directory with two open files, however deep it is, and stops at the first thing that stays. Nothing is moved nearer to the
+/// top: a container can forbid that, by projects of XFS or subvolumes of btrfs.
+fn empty_deep(mut directory: OwnedFd, listing: &mut [u8]) -> io::Result<()> {
+    let identity = |directory: &OwnedFd| fstat(directory.as_raw_fd()).map(|found| (found.st_dev, found.st_ino));
+    let changed = || io::Error::other("somebody changes its directories while they are removed");
+    let (mut way, mut emptied, mut is_resumed) = (Vec::new(), None, false);
+    loop {
+        if let Some((inner, place)) = first_not_empty(&directory, listing)? {
+            if emptied.take() == Some(identity(&inner)?) {
+                return Err(changed());
+            }
+            way.push((identity(&directory)?, place));
+            (directory, is_resumed) = (inner, false);
+        } else if take(&mut is_resumed) {
+            // On some filesystems places move when entries go.
+            lseek(directory.as_raw_fd(), 0, Whence::SeekSet)?;
+        } else {
+            let Some((above, place)) = way.pop() else { return Ok(()) };
+            emptied = Some(identity(&directory)?);
+            directory = open(&directory, c"..")?;
+            if identity(&directory)? != above {
+                return Err(changed());
+            }
+            // ext4 would go through all the blocks that are empty by now, for each directory in a large one.
+            is_resumed = lseek(directory.as_raw_fd(), place, Whence::SeekSet)? != 0;
+        }
+    }
+}
+
+/// Removes the entries of a directory up to the first one that has entries itself. Out: that one, and where to read on.
+fn first_not_empty(directory: &OwnedFd, listing: &mut [u8]) -> io::Result<Option<(OwnedFd, libc::off_t)>> {
+    loop {
+        let place = lseek(directory.as_raw_fd(), 0, Whence::SeekCur)?;
+        let length = read_on(directory, listing).map_err(|error| failure(directory, c".", error))?;
+        if length == 0 {
+            return Ok(None);
+        }
+        for (_, name) in entries(&listing[..length]) {
+            let removed = match unlink(directory, name, UnlinkatFlags::NoRemoveDir) {
+                Err(Errno::EISDIR) => unlink(directory, name, UnlinkatFlags::RemoveDir),
+                removed => removed,
+            };
+            match removed {
+                Ok(()) | Err(Errno::ENOENT) => {}
+                Err(Errno::ENOTEMPTY) => {
+                    return open(directory, name).map(|inner| Some((inner, place))).map_err(|error| failure(directory, name, error));
+                }
+                Err(error) => return Err(failure(directory, name, error)),
             }
         }
     }
@@ -157,7 +177,20 @@ fn open(parent: &OwnedFd, name: &CStr) -> nix::Result<OwnedFd> {
 }
 
 fn unlink(parent: &OwnedFd, name: &CStr, what: UnlinkatFlags) -> nix::Result<()> {
-    unlinkat(Some(parent.as_raw_fd()), name, what)
+    let unlink = || unlinkat(Some(parent.as_raw_fd()), name, what);
+    match unlink() {
+        Err(Errno::EROFS) if make_writable(parent) => unlink(),
+        done => done,
+    }
+}
+
+/// Whether this was the top of a subvolume of btrfs, which anybody can make, and make read-only. What has failed below it goes the next
+/// time.
+fn make_writable(directory: &OwnedFd) -> bool {
+    // BTRFS_IOC_SUBVOL_SETFLAGS of <linux/btrfs.h>.
+    nix::ioctl_write_ptr!(set_flags, 0x94, 26, u64);
+    // SAFETY: the kernel reads the one number.
+    unsafe { set_flags(directory.as_raw_fd(), &0) }.is_ok()
 }
 
 /// Reads the next entries of a directory. Out: how many bytes they take, 0 at the end.
@@ -167,7 +200,7 @@ fn read_on(directory: &OwnedFd, listing: &mut [u8]) -> nix::Result<usize> {
     Errno::result(length).map(|length| length as usize)
 }
 
-/// Kind and name of each entry, as getdents64(2) writes them.
+/// Kind and name of each entry but `.` and `..`, as getdents64(2) writes them.
 fn entries(mut listing: &[u8]) -> impl Iterator<Item = (u8, &CStr)> {
     std::iter::from_fn(move || {
         let length = listing.get(offset_of!(libc::dirent64, d_reclen)..)?.first_chunk()?;
@@ -176,6 +209,7 @@ fn entries(mut listing: &[u8]) -> impl Iterator<Item = (u8, &CStr)> {
         let name = CStr::from_bytes_until_nul(entry.get(offset_of!(libc::dirent64, d_name)..)?).ok()?;
         Some((*entry.get(offset_of!(libc::dirent64, d_type))?, name))
     })
+    .filter(|(_, name)| !matches!(name.to_bytes(), b"." | b".."))
 }
 
 #[cfg(test)]
@@ -205,9 +239,9 @@ mod tests {
         let root = tempfile::tempdir().unwrap();
         let tree = root.path().join("tree");
         nest(&tree, 4_000);
-        // Names that the removal would use itself.
-        for name in 1..=50 {
-            fs::create_dir_all(tree.join(format!("{name}/inside"))).unwrap();
+        // More than one listing of them, where the way back is `..`.
+        for name in 1..=500 {
+            fs::create_dir_all(tree.join(format!("{}{name}/inside", "d/".repeat(2 * MAX_DEPTH)))).unwrap();
         }
         let remove = {
             let tree = tree.clone();
