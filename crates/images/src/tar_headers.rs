@@ -1,6 +1,7 @@
 //! A tar stream on its way to the library that reads it, which believes any length and is stricter than Go's, for which images are made.
 //!
-//! In: the bytes of an archive; where its reader is. Out: the same, but blank numbers of headers are zeros, and the last file is padded.
+//! In: the bytes of an archive; where its reader is. Out: the same, but blank numbers of headers are zeros, as is the size of what has
+//! no content, and the last file is padded.
 //! Never: more than `MAX_ENTRY_HEADER_BYTES` of names and attributes for one entry; a change of what a file holds.
 
 use std::{
@@ -47,7 +48,7 @@ impl<R: Read> TarHeaders<'_, R> {
         if buffer.len() as u64 == BLOCK && self.position.is_multiple_of(BLOCK) {
             let count = io::copy(&mut self.inner.by_ref().take(BLOCK), &mut &mut *buffer)?;
             if count == BLOCK {
-                fill_blanks(buffer);
+                as_go_reads_it(buffer);
             }
             return Ok(count as usize);
         }
@@ -80,18 +81,21 @@ impl<R: Read> Read for TarHeaders<'_, R> {
     }
 }
 
-/// .NET (`dotnet publish /t:PublishContainer`) writes nothing for a zero. A block without the right checksum is no header, and stays.
-fn fill_blanks(block: &mut [u8]) {
+/// A block without the right checksum is no header, and stays.
+fn as_go_reads_it(block: &mut [u8]) {
     let mut header = tar::Header::from_byte_slice(block).clone();
     let old = header.as_old_mut();
-    let mut filled = false;
+    // Links, devices, directories and pipes have no content. Bazel gave hard links their file's size until 2025.
+    if (b'1'..=b'6').contains(&old.linkflag[0]) && old.size.iter().any(|byte| !matches!(byte, 0 | b' ' | b'0')) {
+        old.size.fill(0);
+    }
+    // .NET (`dotnet publish /t:PublishContainer`) writes nothing for a zero.
     let numbers: [&mut [u8]; 4] = [&mut old.mode, &mut old.uid, &mut old.gid, &mut old.size];
     for number in numbers.into_iter().filter(|number| number.iter().all(|byte| matches!(byte, 0 | b' '))) {
         number.fill(0);
         number[0] = b'0';
-        filled = true;
     }
-    if filled && has_its_checksum(tar::Header::from_byte_slice(block)) {
+    if header.as_bytes() != block && has_its_checksum(tar::Header::from_byte_slice(block)) {
         header.set_cksum();
         block.copy_from_slice(header.as_bytes());
     }

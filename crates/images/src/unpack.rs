@@ -164,9 +164,11 @@ impl Unpacker {
             tar::EntryType::Link => self.hard_link(entry, &parent, &name, &path),
             tar::EntryType::Fifo if self.purpose == Purpose::Layer => {
                 self.make_room(&parent, &name, &path)?;
-                let mode = Mode::from_raw_mode(entry.header().mode().unwrap_or(0o644) & 0o777);
-                fs::mknodat(&parent, &*name, FileType::Fifo, mode, 0).map_err(|e| explain(&path, "create the fifo", e))?;
-                Ok(())
+                fs::mknodat(&parent, &*name, FileType::Fifo, Mode::RUSR, 0).map_err(|e| explain(&path, "create the fifo", e))?;
+                let flags = OFlags::NONBLOCK | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+                let fifo = fs::openat(&parent, &*name, flags, Mode::empty()).map_err(|e| explain(&path, "open", e))?;
+                self.attributes(entry, &fifo, &path)?;
+                self.time(entry, &parent, &name)
             }
             tar::EntryType::Char | tar::EntryType::Block | tar::EntryType::Fifo => {
                 // A container's /dev is made by the runtime; a device from an archive could only do harm.

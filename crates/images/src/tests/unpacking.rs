@@ -34,6 +34,15 @@ fn whiteout(path: &Path) -> bool {
 }
 
 #[test]
+fn a_pipe_has_its_owner_and_mode() {
+    let (outer, result) =
+        unpack_here(&[Entry { kind: tar::EntryType::Fifo, mode: 0o622, uid: 7, ..file("pipe", "") }], UnpackLimits::default());
+    result.unwrap();
+    let pipe = outer.path().join("a/fs/pipe").metadata().unwrap();
+    assert!(pipe.file_type().is_fifo() && pipe.mode() & 0o777 == 0o622 && (pipe.uid() == 7 || !is_root()), "{pipe:?}");
+}
+
+#[test]
 fn files_links_modes_and_attributes() {
     let mut setuid = file("usr/bin/su", "x");
     setuid.mode = 0o4755;
@@ -325,6 +334,9 @@ fn what_go_reads_is_read() {
     blank.set_cksum();
     let whole = layer(&[file("a/b", "text")]);
     assert_eq!(unpacked(&[&blank.as_bytes()[..], &whole].concat()).as_deref(), Some("text"), "blank size and owner");
+    blank.set_size(1024);
+    blank.set_cksum();
+    assert_eq!(unpacked(&[&blank.as_bytes()[..], &whole].concat()).as_deref(), Some("text"), "a size without content");
     assert_eq!(unpacked(&whole[..516]).as_deref(), Some("text"), "no padding");
     assert_eq!(unpacked(&whole[..515]), None, "a byte is missing");
 }
