@@ -10,6 +10,9 @@ use std::{
     str::FromStr,
 };
 
+/// Longest prefix of a network that Pods can be in, in bits: one with two addresses beside its own and the broadcast address.
+pub const LONGEST_POD_PREFIX: u8 = 30;
+
 /// Transport protocols that have ports.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Protocol {

@@ -302,6 +302,12 @@ async fn services_and_host_ports() {
     assert!(Command::new("nft").args(["delete", "table", "ip", &table]).status().unwrap().success());
     node.runtime.restore_forwarding().await.unwrap();
     assert_eq!(node.shell("c", "restored", &format!("{get} get 10.96.0.7")).await.1, "a\n");
+    let bridge = Directories::new(fs::canonicalize(node.root.join("runtime")).unwrap()).bridge();
+    for (name, harm) in [("flushed", "address flush"), ("deleted", "link delete")] {
+        ip(&format!("{harm} dev {bridge}"));
+        node.runtime.restore_forwarding().await.unwrap();
+        assert_eq!(node.shell("c", name, &format!("{get} get 10.96.0.7")).await.1, "a\n", "{harm}");
+    }
     node.runtime.forward(&Forwarding::default()).await.unwrap();
     let listed = Command::new("nft").args(["list", "table", "ip", &table]).output().unwrap();
     let rules = String::from_utf8(listed.stdout).unwrap();

@@ -156,10 +156,8 @@ fn security(sandbox: &SandboxSpec, spec: &ContainerSpec) -> Result<wire::Contain
         if security.privileged || security.unmasked_proc { Vec::new() } else { list.iter().map(|path| (*path).to_owned()).collect() }
     };
     let (user, group) = spec.user.split_once(':').map_or((spec.user.as_str(), None), |(user, group)| (user, Some(group)));
-    let group = match group.map(str::parse::<i64>) {
-        Some(Err(_)) => return Err(Error::Unsupported(format!("the group of {:?} has to be a number with a CRI runtime", spec.user))),
-        number => number.and_then(Result::ok),
-    };
+    // A name is the image's, and that interface has no place for it. The user's own group holds then, as with a kubelet.
+    let group = group.and_then(|group| group.parse::<i64>().ok());
     // Before version 2 containerd passes over the field for it without a word.
     if security.only_named_groups {
         return Err(Error::Unsupported("supplementalGroupsPolicy Strict needs piecework's own runtime".into()));
@@ -250,9 +248,10 @@ mod tests {
         assert_eq!((security.namespace_options.unwrap().pid, security.no_new_privs), (wire::NAMESPACE_CONTAINER, true));
         assert_eq!(security.capabilities.unwrap().add_capabilities, ["NET_ADMIN"]);
         assert!(security.masked_paths.contains(&"/proc/kcore".to_owned()));
-        // What the interface cannot say is refused by name.
         let named_group = ContainerSpec { user: "app:audio".into(), ..spec.clone() };
-        assert!(container("r", &sandbox_spec, &named_group, &["/v".into()], Vec::new()).unwrap_err().to_string().contains("app:audio"));
+        let named_group = super::security(&sandbox_spec, &named_group).unwrap();
+        assert!(named_group.run_as_username == "app" && named_group.run_as_group.is_none());
+        // What the interface cannot say is refused by name.
         let mut recursive = spec;
         recursive.mounts[0].recursive_read_only = true;
         assert!(

@@ -483,7 +483,9 @@ impl Runtime for CriRuntime {
     }
 
     async fn forward(&self, forwarding: &Forwarding) -> Result<(), Error> {
-        let (network, forwarding) = (Arc::clone(&self.network), forwarding.clone());
+        // No other machine has a way to this bridge: whatever leaves it needs the machine's address (ADR 0025).
+        let forwarding = Forwarding { pod_networks: Default::default(), ..forwarding.clone() };
+        let network = Arc::clone(&self.network);
         blocking(move || network.forward(&forwarding)).await
     }
 

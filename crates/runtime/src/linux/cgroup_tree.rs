@@ -87,7 +87,7 @@ pub fn create_parent(layout: &Layout, path: &str) -> Result<(), Error> {
     create(layout, path)?;
     if let Layout::V2 { root } = layout {
         // Also if it was there: whoever made it may have been killed right after that.
-        cgroup_unified::offer_controllers(&root.join(path.trim_start_matches('/')));
+        cgroup_unified::hand_down(root, &root.join(path.trim_start_matches('/')))?;
     }
     Ok(())
 }

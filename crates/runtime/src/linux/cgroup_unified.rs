@@ -81,8 +81,13 @@ fn create_parent(root: &Path, directory: &Path) -> Result<(), Error> {
     Ok(())
 }
 
+/// Has a cgroup hand down its controllers. Whoever has made the ones above it may not have got to theirs yet.
+pub fn hand_down(root: &Path, directory: &Path) -> Result<(), Error> {
+    if fs::write(directory.join(CONTROLLERS), cgroup::V2_USED).is_ok() { Ok(()) } else { create_parent(root, directory) }
+}
+
 /// With one write, as each takes a lock of all cgroups. The kernel refuses it if one of the controllers cannot be had.
-pub fn offer_controllers(parent: &Path) {
+fn offer_controllers(parent: &Path) {
     let file = parent.join(CONTROLLERS);
     if fs::write(&file, cgroup::V2_USED).is_err() {
         for controller in cgroup::V2_USED.split(' ') {
@@ -123,6 +128,16 @@ mod tests {
         fs::remove_dir_all(&top).unwrap();
         create(root, &container).unwrap();
         assert_eq!(told(root), ["", "top", "top/pod"]);
+    }
+
+    #[test]
+    fn what_cannot_be_handed_down_is_asked_of_those_above() {
+        let place = tempfile::tempdir().unwrap();
+        let (root, pod) = (place.path(), place.path().join("top/pod"));
+        // It cannot be written.
+        fs::create_dir_all(pod.join(CONTROLLERS)).unwrap();
+        hand_down(root, &pod).unwrap();
+        assert_eq!(told(root), ["", "top"]);
     }
 
     #[test]

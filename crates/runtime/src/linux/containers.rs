@@ -33,6 +33,8 @@ use crate::{ContainerSpec, ContainerState, ContainerStatus, Error, Exit, Sandbox
 
 /// How long a shim may take until its container runs or has failed to. After that it is killed and the container counts as lost.
 const START_TIMEOUT: Duration = Duration::from_secs(120);
+/// Pause before the records of a container that has just begun are read again, when they could not be.
+const LOOK_AGAIN: Duration = Duration::from_millis(100);
 /// How long a look at containers waits for all that are being started, by an earlier process as a rule.
 const STARTING_PATIENCE: Duration = Duration::from_secs(5);
 /// How long it waits beyond that for each one that has lost its shim and is killed.
@@ -78,7 +80,7 @@ impl Shared {
             // No shim has claimed the intent, perhaps because an agent was killed right here. Another shim may be on its way:
             // whichever claims first runs the container, the other one ends.
             let refused = self.launch(&place, begun).await;
-            state = place.settle(&self.layout).await?;
+            state = self.settle_launched(&place).await?;
             if state.is_none() {
                 // Not the container's fault, and nothing of it has run: the next try finds the intent as after a crash.
                 let refused = match refused {
@@ -91,6 +93,17 @@ impl Shared {
         }
         let state = state.ok_or_else(|| Error::Failed(format!("container {} was neither started nor given up", spec.id)))?;
         Ok(status_of(&place, state))
+    }
+
+    /// Outlasts a lack of file descriptors: after an error the caller believes that nothing runs.
+    async fn settle_launched(&self, place: &Place) -> Result<Option<ContainerState>, Error> {
+        let until = Instant::now() + START_TIMEOUT;
+        loop {
+            match place.settle(&self.layout).await {
+                Err(error) if error.may_pass() && place.claimed() && Instant::now() < until => tokio::time::sleep(LOOK_AGAIN).await,
+                settled => return settled,
+            }
+        }
     }
 
     /// Makes the intent durable and starts a shim; the socket on which it reports. Blocks.

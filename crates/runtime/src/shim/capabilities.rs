@@ -1,6 +1,6 @@
 //! Which capabilities a container's processes can have at most, and taking all others away.
 //!
-//! In: the default set, plus and minus what the Pod says. Out: one set, and processes that have no more. Never: lets an unknown name pass.
+//! In: the default set, plus and minus what the Pod says. Out: one set, and processes that have no more. Never: adds an unknown name.
 
 use std::collections::BTreeSet;
 
@@ -167,36 +167,24 @@ pub fn set(mask: u64, dormant: u64) -> Result<(), String> {
     Ok(())
 }
 
-/// Names without `CAP_`. `ALL` adds or drops everything; adding is done after dropping `ALL`, dropping a name wins over adding it.
+/// Names without `CAP_`. In containerd's order: `ALL` is added, `ALL` is dropped, names are added, names are dropped.
 pub fn of(security: &Security) -> Result<BTreeSet<&'static str>, Error> {
     if security.privileged {
         return Ok(ALL.iter().copied().collect());
     }
-    let add = names(&security.add_capabilities)?;
-    let drop = names(&security.drop_capabilities)?;
-    let mut set: BTreeSet<&'static str> = DEFAULT.iter().copied().collect();
-    if drop.len() == ALL.len() {
-        set.clear();
-        set.extend(&add);
-    } else {
-        set.extend(&add);
-        set.retain(|name| !drop.contains(name));
+    let plain = |given: &String| given.to_uppercase().trim_start_matches("CAP_").to_owned();
+    let [mut add, drop] =
+        [&security.add_capabilities, &security.drop_capabilities].map(|list| list.iter().map(plain).collect::<BTreeSet<_>>());
+    let mut set: BTreeSet<&'static str> = match (add.remove("ALL"), drop.contains("ALL")) {
+        (_, true) => BTreeSet::new(),
+        (true, false) => ALL.iter().copied().collect(),
+        (false, false) => DEFAULT.iter().copied().collect(),
+    };
+    for name in &add {
+        set.insert(ALL.iter().find(|known| *known == name).ok_or_else(|| Error::Failed(format!("unknown capability {name:?}")))?);
     }
-    Ok(set)
-}
-
-fn names(list: &[String]) -> Result<BTreeSet<&'static str>, Error> {
-    let mut set = BTreeSet::new();
-    for given in list {
-        let upper = given.to_uppercase();
-        let name = upper.strip_prefix("CAP_").unwrap_or(&upper);
-        if name == "ALL" {
-            set.extend(ALL);
-            continue;
-        }
-        let known = ALL.iter().find(|known| **known == name);
-        set.insert(*known.ok_or_else(|| Error::Failed(format!("unknown capability {given:?}")))?);
-    }
+    // One that is not known is not had.
+    set.retain(|name| !drop.contains(*name));
     Ok(set)
 }
 
@@ -218,7 +206,9 @@ mod tests {
             ("ALL", "", Some((1 << 41) - 1)),
             ("ALL", "SYS_ADMIN", Some(((1 << 41) - 1) & !(1 << 21))),
             ("SYS_NONSENSE", "", None),
-            ("", "NONSENSE", None),
+            ("", "NONSENSE", Some(0xa804_25fb)),
+            ("ALL", "ALL", Some(0)),
+            ("NET_RAW KILL", "ALL NET_RAW", Some(1 << 5)),
         ];
         for (add, drop, expected) in rows {
             let security = Security { add_capabilities: words(add), drop_capabilities: words(drop), ..Security::default() };

@@ -24,7 +24,7 @@ use nix::{
 use super::kernel;
 
 /// Tries at a path that is followed while something is mounted or renamed: the kernel says EAGAIN then.
-const TRIES: usize = 16;
+const TRIES: usize = 4096;
 /// Links that are followed before a path counts as a loop, as in the kernel.
 pub const MAX_LINKS: usize = 40;
 

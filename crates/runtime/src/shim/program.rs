@@ -48,10 +48,9 @@ impl Program {
     /// Compiles the filter and checks names while errors can still be told easily. `restricts_devices`: see `capabilities::granted`.
     pub fn new(container: &ContainerSpec, hostname: &str, restricts_devices: bool) -> Result<Self, Error> {
         let granted = capabilities::granted(&container.security, restricts_devices)?;
-        let words = container
-            .args
-            .iter()
-            .map(|word| CString::new(word.as_str()).map_err(|_| Error::Failed(format!("exec: {word:?} contains a NUL byte"))));
+        // Not quoted: it may be of a Secret.
+        let has_nul = |number: usize| Error::Failed(format!("exec: argument {number} contains a NUL byte"));
+        let words = container.args.iter().enumerate().map(|(number, word)| CString::new(word.as_str()).map_err(|_| has_nul(number)));
         Ok(Program {
             arguments: words.collect::<Result<_, _>>()?,
             environment: Environment::new(&container.env, hostname).map_err(Error::Failed)?,

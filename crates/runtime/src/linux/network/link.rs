@@ -131,14 +131,15 @@ impl Network {
             }
             result => result.context(step)?,
         }
-        send_back(&outer, host_netlink).context(step)
+        send_back(&outer, &mut host_netlink.0).context(step)
     }
 
     /// A network namespace that waits for a Pod, if there is one.
     pub fn take_spare(&self, host_netlink: &mut HostNetlink) -> Option<Spare> {
         let spare = self.spares.take()?;
         // Perhaps packets pass the packet filter only since it was made.
-        let ready = spare.namespace.metadata().and_then(|file| send_back(&self.directories.veth_of_namespace(file.ino()), host_netlink));
+        let ready =
+            spare.namespace.metadata().and_then(|file| send_back(&self.directories.veth_of_namespace(file.ino()), &mut host_netlink.0));
         ready.inspect_err(|error| tracing::debug!(%error, "a network namespace has lost its interface")).ok().map(|()| spare)
     }
 
@@ -192,9 +193,9 @@ fn own_interface(netlink: &mut Netlink) -> io::Result<u32> {
 
 /// While packets within bridges pass the packet filter, the bridge itself translates addresses, and has to send a Pod's packets back to
 /// where they came from when the Pod meets itself behind a Service.
-fn send_back(outer: &str, host_netlink: &mut HostNetlink) -> io::Result<()> {
+pub(super) fn send_back(outer: &str, host_netlink: &mut Netlink) -> io::Result<()> {
     if !pod_side::is_apart() && fs::read(BRIDGE_FILTERED).is_ok_and(|value| value.starts_with(b"1")) {
-        host_netlink.0.send_back(outer)?;
+        host_netlink.send_back(outer)?;
     }
     Ok(())
 }

@@ -3,8 +3,9 @@
 //! In: sandboxes that come and go, what is to be delivered where. Out: an address for each, with the way out through the host.
 //! A Pod's address is its own network, and everything goes to the bridge's address first: only then does the host see the answers that a
 //! Service's Pod gives to another Pod, and can give them the Service's address again.
-//! Never: makes anything before the first sandbox needs it; leaves anything after the last is gone and `remove` was called.
+//! Never: makes anything but routes before the first sandbox needs it; leaves anything after the last is gone and `remove` was called.
 
+mod bridge;
 mod link;
 mod netlink;
 mod nft;
@@ -30,7 +31,7 @@ use super::{directories::Directories, records};
 use crate::{
     Error,
     error::Context as _,
-    forwarding::{AddressRange, Forwarding, PodNetwork, PodRoute},
+    forwarding::{AddressRange, Forwarding, LONGEST_POD_PREFIX, PodNetwork, PodRoute},
     pod_side,
 };
 
@@ -142,6 +143,9 @@ impl Network {
         kept_free: AddressRange,
         taken: &[AddressRange],
     ) -> Result<AddressRange, Error> {
+        if let Some(wanted) = wanted.filter(|wanted| wanted.prefix() > LONGEST_POD_PREFIX) {
+            return Err(Error::Failed(format!("the network {wanted} has no address for a Pod")));
+        }
         let mut state = self.state();
         state.kept_free = Some(kept_free);
         let fits = |subnet: &Subnet| match wanted {
@@ -230,7 +234,8 @@ impl Network {
 
     /// Brings back what `forward` has made, if somebody has taken it away.
     pub fn restore(&self) -> Result<(), Error> {
-        let applied = self.applied.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+        let mut applied = self.applied.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+        self.restore_bridge()?;
         let (subnet, bridge) = {
             let state = self.state();
             (state.subnet, state.bridge)
@@ -239,11 +244,13 @@ impl Network {
             tracing::warn!("net.ipv4.ip_forward was switched off, as by a file in /etc/sysctl.d; Pods need it, so it is switched on again");
             enable_forwarding()?;
         }
-        let Some(subnet) = subnet.filter(|_| bridge.is_some() && bridge == applied.bridge) else { return Ok(()) };
+        let Some(subnet) = subnet.filter(|_| bridge.is_some() && applied.bridge.is_some()) else { return Ok(()) };
         let (table, name) = (self.directories.nft_table(), self.directories.bridge());
-        if !nft::has_chain(&table, rules::LAST_CHAIN)? {
+        // A new bridge may have brought rules without Services.
+        if applied.bridge != bridge || !nft::has_chain(&table, rules::LAST_CHAIN)? {
             tracing::warn!("the rules of the Pod network are gone, as after the restart of a firewall; they are made anew");
             nft::run(&rules::install(rules::Place { table: &table, bridge: &name, subnet }, &applied.forwarding))?;
+            applied.bridge = bridge;
         }
         Ok(())
     }
@@ -263,40 +270,6 @@ impl Network {
             state.bridge = Some(self.make_bridge(subnet)?);
         }
         Ok(subnet)
-    }
-
-    fn make_bridge(&self, subnet: Subnet) -> Result<u32, Error> {
-        let name = self.directories.bridge();
-        let step = || format!("make bridge {name}");
-        let mut netlink = Netlink::open().context(step)?;
-        let was_there = netlink.index(&name).context(step)?.is_some();
-        netlink.add_bridge(&name, self.directories.bridge_address()).context(step)?;
-        let index = netlink.index(&name).context(step)?.ok_or_else(|| Error::Failed(format!("bridge {name} vanished")))?;
-        netlink.add_address(index, subnet.gateway(), subnet.prefix).context(step)?;
-        pod_side::on(|| {
-            ignore_routers(&name);
-            Ok(())
-        })
-        .context(step)?;
-        netlink.set_up(index).context(step)?;
-        let table = self.directories.nft_table();
-        // Rules of an earlier process deliver until `forward` replaces them, all at once: Services must not fail whenever a server starts.
-        let delivers = if was_there { nft::has_chain(&table, rules::LAST_CHAIN) } else { Ok(false) };
-        let place = rules::Place { table: &table, bridge: &name, subnet };
-        let installed = delivers.and_then(|there| if there { Ok(()) } else { nft::run(&rules::install(place, &Forwarding::default())) });
-        match installed {
-            Err(Error::Unsupported(text)) => tracing::warn!("{text}"),
-            result => result?,
-        }
-        enable_forwarding()?;
-        if pod_side::is_apart() {
-            // Nobody else's packets pass there; without the module there is no such file.
-            let _ = pod_side::on(|| fs::write(BRIDGE_FILTERED, "0"));
-        }
-        if let Some(network) = subnet.pod_network() {
-            pod_side::has(network.range);
-        }
-        Ok(index)
     }
 
     /// Frees the address of a sandbox whose namespaces have been let go. The kernel removes the interfaces with the namespace, many at a
@@ -377,12 +350,16 @@ fn none_free() -> Error {
 
 /// Deletes this root's host-side interfaces except those in `keep`.
 fn delete_interfaces(directories: &Directories, keep: &BTreeSet<String>) -> Result<(), Error> {
-    // As this thread sees it: what is below /sys shows the namespace that it was mounted in.
-    let interfaces = pod_side::on(|| fs::read_to_string("/proc/thread-self/net/dev")).context(|| "list interfaces".into())?;
-    for name in interfaces.lines().filter_map(|line| line.split_once(':')).map(|(name, _)| name.trim()) {
-        if directories.is_veth(name) && !keep.contains(name) {
-            Netlink::open().and_then(|mut netlink| netlink.delete(name)).context(|| format!("remove interface {name}"))?;
-        }
+    for name in pair_names(directories)?.iter().filter(|name| !keep.contains(*name)) {
+        Netlink::open().and_then(|mut netlink| netlink.delete(name)).context(|| format!("remove interface {name}"))?;
     }
     Ok(())
+}
+
+/// This root's host-side interfaces.
+fn pair_names(directories: &Directories) -> Result<Vec<String>, Error> {
+    // As this thread sees it: what is below /sys shows the namespace that it was mounted in.
+    let interfaces = pod_side::on(|| fs::read_to_string("/proc/thread-self/net/dev")).context(|| "list interfaces".into())?;
+    let names = interfaces.lines().filter_map(|line| line.split_once(':')).map(|(name, _)| name.trim());
+    Ok(names.filter(|name| directories.is_veth(name)).map(str::to_owned).collect())
 }

@@ -175,6 +175,11 @@ impl Netlink {
         self.exchange(request).map(|_| ())
     }
 
+    pub fn put_under(&mut self, name: &str, bridge: u32) -> io::Result<()> {
+        let request = Request::new(libc::RTM_NEWLINK, 0).link(0, true).name(name).attribute(libc::IFLA_MASTER, &bridge.to_ne_bytes());
+        self.exchange(request).map(|_| ())
+    }
+
     pub fn set_up(&mut self, index: u32) -> io::Result<()> {
         self.exchange(Request::new(libc::RTM_NEWLINK, 0).link(index, true)).map(|_| ())
     }

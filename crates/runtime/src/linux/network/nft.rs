@@ -5,6 +5,7 @@
 
 use std::{
     io::Write,
+    os::unix::process::CommandExt,
     process::{Command, Stdio},
 };
 
@@ -43,6 +44,8 @@ pub fn search_path() -> String {
 fn nft(program: &str, script: &str) -> Result<(), Error> {
     let mut command = Command::new(program);
     command.args(["-f", "-"]).env("PATH", search_path()).stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::piped());
+    // A Ctrl-C is for this program, which may just be taking its network down.
+    command.process_group(0);
     let start = || command.spawn();
     let child = pod_side::on(start);
     let mut child = match child {

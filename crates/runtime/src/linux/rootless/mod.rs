@@ -15,7 +15,7 @@ use std::{
     io::{self, Read, Seek, Write},
     os::{
         fd::{AsFd, AsRawFd},
-        unix::fs::OpenOptionsExt,
+        unix::fs::{MetadataExt, OpenOptionsExt},
     },
     path::{Path, PathBuf},
     process::Child,
@@ -97,15 +97,19 @@ pub fn enter(directory: &Path) -> Result<Stay, Error> {
     let program = std::env::current_exe().context(|| "find this program".into())?;
     let path = directory.join(RECORD);
     let step = || format!("use {}", path.display());
-    let mut record = OpenOptions::new().read(true).write(true).create(true).truncate(false).mode(0o600).open(&path).context(step)?;
     let mut way_out = None;
     for _ in 0..ATTEMPTS {
+        let mut record = OpenOptions::new().read(true).write(true).create(true).truncate(false).mode(0o600).open(&path).context(step)?;
         let alone = match record.try_lock() {
             Ok(()) => true,
             // Whoever makes the namespaces lets others in when they are there.
             Err(TryLockError::WouldBlock) => record.lock_shared().map(|()| false).context(step)?,
             Err(TryLockError::Error(error)) => return Err(error).context(step),
         };
+        // The last one who left has removed it meanwhile: nobody would find what is written there.
+        if record.metadata().context(step)?.nlink() == 0 {
+            continue;
+        }
         let known = read(&mut record).context(step)?;
         match known.filter(|holder| matches!(holder.open(), Ok(Some(_)))) {
             Some(holder) => join(&holder)?,
@@ -115,10 +119,7 @@ pub fn enter(directory: &Path) -> Result<Stay, Error> {
                 write(&mut record, &holder).context(step)?;
                 pod_side::is_behind(namespace(&holder, "net")?);
             }
-            None => {
-                record.unlock().context(step)?;
-                continue;
-            }
+            None => continue,
         }
         record.lock_shared().context(step)?;
         let _ = PROGRAM.set(File::open(&program).context(|| format!("open {}", program.display()))?);
@@ -151,9 +152,9 @@ impl Stay {
         fs::remove_file(self.directory.join(RECORD)).context(step)
     }
 
-    /// Sandboxes and prepared roots are mounts below the data directory.
+    /// Sandboxes and prepared roots are mounts below the data directory. That may be a mount itself.
     fn is_used(&self) -> io::Result<bool> {
-        Ok(mounts::current()?.iter().any(|mount| mount.mount_point.starts_with(&self.directory)))
+        Ok(mounts::current()?.iter().any(|mount| mount.mount_point.parent().is_some_and(|above| above.starts_with(&self.directory))))
     }
 }
 
