@@ -21,6 +21,7 @@ const CHECKS: &[(&str, Check)] = &[
     ("an init container that fails", failing_init_container),
     ("readiness and liveness", readiness_and_liveness),
     ("hooks and probes that run programs", programs),
+    ("a probe that its container takes along", probe_at_the_end),
     ("restart rules", restart_rules),
     ("parts of volumes", parts_of_volumes),
     ("volumes within a ConfigMap", nested_volumes),
@@ -135,9 +136,19 @@ fn readiness_and_liveness(k: &Kubectl) {
     k.ok(&["delete", "job", "probed", "--timeout=60s"]);
 }
 
+fn probe_at_the_end(k: &Kubectl) {
+    // In its first period no probe counts.
+    let probe = "        livenessProbe: {exec: {command: [sh, -c, 'touch /probed; sleep 300']}, timeoutSeconds: 300, failureThreshold: 1, \
+                 initialDelaySeconds: 2, periodSeconds: 1}\n";
+    let job = job("just-probed", "OnFailure", &[], &[container("app", "until test -e /probed; do sleep 0.1; done", probe)], "");
+    k.apply(&job.replacen("  backoffLimit", "  parallelism: 4\n  backoffLimit", 1));
+    k.wait("condition=complete", "job/just-probed");
+    assert_eq!(k.ok(&["get", "pods", "-l", "job-name=just-probed", "-o", "jsonpath={.items[*]..restartCount}"]), "0 0 0 0");
+}
+
 fn programs(k: &Kubectl) {
     let extra = "        readinessProbe: {exec: {command: [test, -e, /shared/started]}, periodSeconds: 1}\n        \
-                 lifecycle:\n          postStart: {exec: {command: [touch, /shared/started]}}\n          \
+                 lifecycle:\n          postStart: {exec: {command: [sh, -c, '(sleep 1; echo late; touch /shared/started; sleep 1000) &']}}\n          \
                  preStop: {exec: {command: [sh, -c, 'echo stopping > /proc/1/fd/1']}}\n";
     let app =
         container("app", "trap 'echo ends; exit 0' TERM; echo begins; while :; do sleep 1 & wait $!; done", &format!("{extra}{MOUNT}"));

@@ -146,7 +146,11 @@ pub async fn run(
         // Whoever does not wait any more does not mind.
         let _ = registered.send(());
     }
-    let own = join_networks(&context, &node, address).await;
+    let own = tokio::select! {
+        biased;
+        own = join_networks(&context, &node, address) => own,
+        _ = shutdown.wait_for(|stop| *stop) => None,
+    };
 
     let measured = shell::usage::watch(Arc::clone(&context), cache.clone());
     let collected = image_collector.watch(Arc::clone(&context), cache.clone(), keeping);

@@ -141,6 +141,10 @@ pub const ACCEPT_RETRY: Duration = Duration::from_millis(100);
 
 /// Tries to find a network for Pods that no other node has, while others look too.
 pub const NETWORK_CHOICES: usize = 16;
+/// How long a start waits for the first list of Services, before it is tried again later.
+pub const SERVICES_WAIT: Duration = Duration::from_secs(10);
+/// How long the first rules of an agent wait for the lists of its Pods and of all Nodes.
+pub const FIRST_RULES_WAIT: Duration = Duration::from_secs(5);
 /// Pause after each change of the rules of Services: what changes meanwhile is applied together.
 pub const FORWARDING_INTERVAL: Duration = Duration::from_millis(100);
 /// How often the agent looks whether its rules are still there: a firewall that is restarted takes all away.
@@ -170,6 +174,8 @@ pub const DNS_UPSTREAM_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Bytes of the termination messages of all containers of a Pod together, in equal shares (upstream's MaxPodTerminationMessageLogLength).
 pub const POD_MESSAGES_BYTES: usize = 12 * 1024;
+/// Bytes of an image's name, and of why a container waits, in its status. The Pod with it must still fit into the store.
+pub const STATUS_TEXT_BYTES: usize = 4096;
 /// Lines of the log used as termination message (`FallbackToLogsOnError`, spec/jobs.md 9.2).
 pub const FALLBACK_LOG_LINES: u64 = 80;
 /// Bytes of the log used as termination message (spec/jobs.md 9.2).
@@ -202,8 +208,16 @@ pub const LOG_KEEP_PERIOD: Duration = Duration::from_millis(5);
 pub const LOG_LINE_BYTES: usize = 1024 * 1024;
 /// A client must finish its TLS handshake with the logs server within this time.
 pub const TLS_HANDSHAKE: Duration = Duration::from_secs(10);
+/// Connections to the agent's server that have not shown a certificate yet; one more is closed.
+pub const TLS_HANDSHAKES: usize = 65_536;
+/// Those of them that one IPv4 address can have.
+pub const TLS_HANDSHAKES_OF_A_PEER: usize = 1024;
 /// Silence that ends the output of a program executed in a container once it has ended: one that it left behind may hold its streams open.
 pub const EXEC_OUTPUT_GRACE: Duration = Duration::from_secs(1);
+/// The same for all the rest of what a probe or a hook has printed. Well within a probe's shortest timeout.
+pub const HANDLER_OUTPUT_GRACE: Duration = Duration::from_millis(200);
+/// How long a probe that has failed waits to hear that its container was just ending, each of two times.
+pub const PROBED_END_PATIENCE: Duration = Duration::from_millis(100);
 /// Bytes read from a program or a forwarded connection at a time.
 pub const STREAM_READ_BYTES: usize = 32 * 1024;
 /// How long a program has for reading the input of a client that has left.

@@ -22,6 +22,7 @@ use hyper_util::service::TowerToHyperService;
 use k8s_openapi::api::core::v1::Pod;
 use nix::sys::socket::{setsockopt, sockopt};
 use piecework_client::informer::{Cache, object_key};
+use piecework_runtime::forwarding::AddressRange;
 use tokio::io;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{mpsc, watch};
@@ -34,7 +35,8 @@ use super::options::Query;
 use super::stream::send_log;
 use super::which::{self, NoLog};
 use crate::accept;
-use crate::limits::{LOG_CHUNKS_QUEUED, LOG_END_PATIENCE, TLS_HANDSHAKE};
+use crate::limits::{LOG_CHUNKS_QUEUED, LOG_END_PATIENCE, TLS_HANDSHAKE, TLS_HANDSHAKES, TLS_HANDSHAKES_OF_A_PEER};
+use crate::network::places::Places;
 use crate::resolve::container::container_id;
 use crate::shell::{context::Context, follow};
 use crate::streams;
@@ -94,11 +96,14 @@ pub fn router(logs: Logs) -> Router {
 pub async fn serve(listener: TcpListener, tls: rustls::ServerConfig, router: Router) -> Infallible {
     let acceptor = TlsAcceptor::from(Arc::new(tls));
     let mut connections = JoinSet::new();
+    // Any Pod can connect.
+    let mut handshakes = Places::new(TLS_HANDSHAKES, TLS_HANDSHAKES_OF_A_PEER, AddressRange::EVERYTHING);
     loop {
         tokio::select! {
             biased;
             Some(_) = connections.join_next() => {}
             (socket, peer) = accept::next(&listener, "a connection of the API server") => {
+                let Some(place) = handshakes.take(peer.ip().to_canonical()) else { continue };
                 prepare(&socket);
                 let (acceptor, router) = (acceptor.clone(), router.clone());
                 connections.spawn(async move {
@@ -107,6 +112,7 @@ pub async fn serve(listener: TcpListener, tls: rustls::ServerConfig, router: Rou
                         Ok(Err(error)) => return tracing::debug!(%peer, %error, "TLS handshake refused"),
                         Err(_) => return tracing::debug!(%peer, "TLS handshake took too long"),
                     };
+                    drop(place);
                     let service = TowerToHyperService::new(router);
                     let builder = auto::Builder::new(TokioExecutor::new());
                     if let Err(error) = builder.serve_connection_with_upgrades(TokioIo::new(socket), service).await {
@@ -147,7 +153,11 @@ async fn open(logs: &Logs, namespace: &str, name: &str, container: &str, query: 
     let directory = logs.context.paths.container_logs(&pod, container);
     let files = attempts(&directory).await;
     let usual = which::attempt(&pod, container, query.wants_previous(), &files)?;
-    let attempt = query.attempt.filter(|named| files.contains(named)).unwrap_or(usual);
+    let attempt = match query.attempt {
+        Some(named) if files.contains(&named) => named,
+        Some(named) if named < usual => return Err(NoLog { code: 404, message: format!("the log of run {named} is not kept") }),
+        _ => usual,
+    };
     let path = logs.context.paths.log(&pod, container, attempt);
     let id = container_id(pod.metadata.uid.as_deref().unwrap_or_default(), container, attempt);
     let logs = logs.clone();

@@ -68,7 +68,10 @@ impl Heartbeat {
                 return Error::Superseded(self.announcement.name.clone());
             }
             // Also without a Lease: who writes its Node lives.
-            let is_wrong = shown.as_ref().map_or_else(is_not_found, |shown| is_outdated(shown, self.obstacle.borrow().is_none()));
+            let is_wrong = shown.as_ref().map_or_else(is_not_found, |shown| {
+                // The Lease of a Node that somebody has replaced is garbage.
+                shown.metadata.uid != node.metadata.uid || is_outdated(shown, self.obstacle.borrow().is_none())
+            });
             let mut outcome = renewed.map_err(|error| format!("the Lease was not renewed; trying again: {}", plain(&error)));
             if pressed != told || written.elapsed() >= NODE_STATUS_PERIOD || is_wrong {
                 // Once in each round: without its Lease the node would be given up.

@@ -10,18 +10,16 @@ use std::sync::Arc;
 use k8s_openapi::api::core::v1::{Node, NodeSpec};
 use kube::Api;
 use kube::api::ListParams;
+use piecework_client::backoff::{Backoff, RetryLimits};
 use piecework_client::complaint::plain;
-use piecework_client::patch::{Patch, patch};
+use piecework_client::patch::{Patch, is_transient, patch};
 use piecework_runtime::Runtime;
-use piecework_runtime::forwarding::{AddressRange, PodRoute};
+use piecework_runtime::forwarding::{AddressRange, LONGEST_POD_PREFIX, PodRoute};
 use serde_json::json;
 
 use super::ClusterNetwork;
-use crate::limits::NETWORK_CHOICES;
+use crate::limits::{NETWORK_CHOICES, NODE_RETRY_CAP, WRITE_RETRY_BASE};
 use crate::shell::context::COMPONENT;
-
-/// Longest prefix of a network that Pods can be in, in bits: one with two addresses beside its own and the broadcast address.
-const LONGEST_PREFIX: u8 = 30;
 
 /// The network that a Node announces.
 pub fn announced(node: &Node) -> Option<AddressRange> {
@@ -56,7 +54,7 @@ pub fn routes(nodes: &[Arc<Node>], own_name: &str, own_address: IpAddr, cluster:
     // Which ranges nodes may choose is the API server's to say: an administrator may have given any other.
     let is_for_pods = |range: AddressRange| {
         let of_services = cluster.is_some_and(|cluster| cluster.service_range.overlaps(range));
-        range.prefix() <= LONGEST_PREFIX && !of_services && !machines.iter().any(|address| range.contains(*address))
+        range.prefix() <= LONGEST_POD_PREFIX && !of_services && !machines.iter().any(|address| range.contains(*address))
     };
     let mut routes: Vec<PodRoute> = nodes
         .iter()
@@ -79,12 +77,13 @@ pub async fn settle(client: &kube::Client, runtime: &dyn Runtime, cluster: &Clus
     let nodes: Api<Node> = Api::all(client.clone());
     let name = node.metadata.name.as_deref().unwrap_or_default();
     let failed = |error: kube::Error| plain(&error);
+    let mut refused = Vec::new();
     for _ in 0..NETWORK_CHOICES {
-        let all = nodes.list(&ListParams::default()).await.map_err(failed)?.items;
+        let all = list(&nodes).await.map_err(failed)?;
         let wanted = all.iter().find(|node| node.metadata.name.as_deref() == Some(name)).and_then(announced);
         let others = all.iter().filter(|node| node.metadata.name.as_deref() != Some(name));
         let machines = machines(all.iter(), Some(cluster)).into_iter().filter_map(|address| AddressRange::new(address, 32));
-        let taken: Vec<AddressRange> = others.filter_map(announced).chain(machines).collect();
+        let taken: Vec<AddressRange> = others.filter_map(announced).chain(machines).chain(refused.iter().copied()).collect();
         let chosen = runtime.choose_network(wanted, salt(name), cluster.service_range, &taken).await.map_err(|error| error.to_string())?;
         let Some(chosen) = chosen else { return Ok(()) };
         match wanted {
@@ -96,26 +95,50 @@ pub async fn settle(client: &kube::Client, runtime: &dyn Runtime, cluster: &Clus
             }
             None if taken.iter().any(|range| range.overlaps(chosen)) => {
                 return Err(format!(
-                    "Pods run in {chosen}, which another node or machine has too: it changes when none is left and the agent starts anew"
+                    "Pods run in {chosen}, which is taken or refused: it changes when none is left and the agent starts anew"
                 ));
             }
             None => {}
         }
         match patch::<Node>(&nodes, name, COMPONENT, &Patch::Merge(announcement(chosen))).await {
             Ok(_) => return Ok(()),
-            // Somebody else took it at the same time.
-            Err(kube::Error::Api(status)) if status.code == 422 => {}
+            // Somebody else took it at the same time, or only an administrator may give it, as one did before the Node was deleted.
+            Err(kube::Error::Api(status)) if status.code == 422 => refused.push(chosen),
             Err(error) => return Err(failed(error)),
         }
     }
     Err(format!("no network was free after {NETWORK_CHOICES} tries"))
 }
 
-/// Announces a network that is in use, on a Node that says nothing of it.
+/// Waits for a server that is away or busy: the first Pod would take some network, and not that which other machines have a route to.
+async fn list(nodes: &Api<Node>) -> Result<Vec<Node>, kube::Error> {
+    let mut backoff = Backoff::new(RetryLimits { base: WRITE_RETRY_BASE, cap: NODE_RETRY_CAP });
+    loop {
+        match nodes.list(&ListParams::default()).await {
+            Err(error) if is_transient(&error) => {
+                tracing::warn!("the networks of the other nodes are not known yet; trying again: {}", plain(&error));
+                tokio::time::sleep(backoff.fail()).await;
+            }
+            listed => return listed.map(|list| list.items),
+        }
+    }
+}
+
+/// Announces a network that is in use, on a Node that says nothing of it. Not that of a runtime whose Pods have other addresses.
 ///
 /// # Errors
 /// One line.
-pub async fn announce(client: &kube::Client, name: &str, range: AddressRange) -> Result<(), String> {
+pub async fn announce(
+    client: &kube::Client,
+    runtime: &dyn Runtime,
+    cluster: &ClusterNetwork,
+    name: &str,
+    range: AddressRange,
+) -> Result<(), String> {
+    let kept = runtime.choose_network(Some(range), 0, cluster.service_range, &[]).await.map_err(|error| error.to_string())?;
+    if kept.is_none() {
+        return Ok(());
+    }
     let nodes: Api<Node> = Api::all(client.clone());
     match patch::<Node>(&nodes, name, COMPONENT, &Patch::Merge(announcement(range))).await {
         Ok(_) => Ok(()),

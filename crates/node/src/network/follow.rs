@@ -61,7 +61,10 @@ pub async fn run(network: &Network, client: kube::Client, own: Option<Own>) -> I
 
 /// Keeps the routes to other machines' Pods.
 async fn follow_nodes(network: &Network, client: kube::Client, changed: Arc<Notify>, own: Option<Own>) -> Infallible {
-    let Some(own) = own else { return std::future::pending().await };
+    let Some(own) = own else {
+        let _ = network.knows_elsewhere.set(());
+        return std::future::pending().await;
+    };
     let (mut nodes, all) = Informer::new(Api::<Node>::all(client.clone()), ListParams::default());
     let moved = Arc::new(Notify::new());
     let told = Arc::clone(&moved);
@@ -79,6 +82,7 @@ async fn follow_nodes(network: &Network, client: kube::Client, changed: Arc<Noti
                 differs
             });
             if differs {
+                let _ = network.knows_elsewhere.set(());
                 changed.notify_one();
             }
             if let Err(why) = settle_again(network, &client, &nodes, &own.name).await {
@@ -104,7 +108,7 @@ async fn settle_again(network: &Network, client: &kube::Client, nodes: &[Arc<Nod
     let node = nodes.iter().find(|node| node.metadata.name.as_deref() == Some(own) && elsewhere::announced(node).is_none());
     match (node, &network.cluster, network.range()) {
         // Whatever runs here relies on it.
-        (Some(_), _, Some(range)) => elsewhere::announce(client, own, range).await,
+        (Some(_), Some(cluster), Some(range)) => elsewhere::announce(client, &*network.runtime, cluster, own, range).await,
         (Some(node), Some(cluster), None) => elsewhere::settle(client, &*network.runtime, cluster, node).await,
         _ => Ok(()),
     }

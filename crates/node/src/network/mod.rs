@@ -9,7 +9,7 @@ pub mod elsewhere;
 pub mod follow;
 mod health;
 pub mod links;
-mod places;
+pub(crate) mod places;
 pub mod plan;
 pub mod ready;
 mod relay;

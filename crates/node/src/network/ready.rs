@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, btree_map::Entry};
 use std::net::{IpAddr, SocketAddrV4};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use k8s_openapi::api::core::v1::Pod;
@@ -21,7 +22,7 @@ use super::links::{self, Link};
 use super::plan::{self, LoopbackPort};
 use super::services::Services;
 use super::{API_SERVICE_PORT, ClusterNetwork, DOMAIN, relay};
-use crate::limits::{FORWARDING_RETRY_CAP, WRITE_RETRY_BASE};
+use crate::limits::{FIRST_RULES_WAIT, FORWARDING_RETRY_CAP, SERVICES_WAIT, WRITE_RETRY_BASE};
 use crate::resolve::dns::ClusterDns;
 
 /// The network of one node.
@@ -36,6 +37,10 @@ pub struct Network {
     pub(super) services: watch::Sender<Arc<Services>>,
     /// The way to Pods on other machines. None: not known yet, or this node is alone.
     pub(super) elsewhere: watch::Sender<Option<Vec<PodRoute>>>,
+    /// Set when that was known for the first time.
+    pub(super) knows_elsewhere: SetOnce<()>,
+    /// Whether `keep_routes` has made any.
+    has_routes: AtomicBool,
     /// Those that were told to have none, so that it is told once.
     unreachable: Mutex<Vec<(PodRoute, String)>>,
     /// Set when `services` is complete for the first time.
@@ -67,6 +72,8 @@ impl Network {
             pods,
             services: watch::Sender::default(),
             elsewhere: watch::Sender::default(),
+            knows_elsewhere: SetOnce::new(),
+            has_routes: AtomicBool::new(false),
             unreachable: Mutex::default(),
             known: SetOnce::new(),
             ready: OnceCell::new(),
@@ -83,6 +90,8 @@ impl Network {
     pub async fn ready(&self) -> Result<Option<ClusterDns>, String> {
         let Some(cluster) = &self.cluster else { return Ok(None) };
         let was_made = self.ready.initialized();
+        // Side by side: within `make` each would wait its time after the other.
+        self.services_known().await?;
         let ready = self.ready.get_or_try_init(|| self.make(cluster)).await?;
         // What has changed while it was made, `apply` has passed over.
         if !was_made {
@@ -106,21 +115,27 @@ impl Network {
     }
 
     /// Services that a container of a Pod in this namespace is told of.
-    pub async fn links(&self, namespace: &str, host_network: bool, all: bool) -> Vec<Link> {
-        let Some(cluster) = &self.cluster else { return Vec::new() };
+    pub async fn links(&self, namespace: &str, host_network: bool, all: bool) -> Result<Vec<Link>, String> {
+        let Some(cluster) = &self.cluster else { return Ok(Vec::new()) };
         let mut found = vec![links::api(cluster, host_network)];
         if all {
-            self.known.wait().await;
+            self.services_known().await?;
             found.extend(links::of_namespace(&self.services.borrow(), namespace));
         }
-        found
+        Ok(found)
+    }
+
+    /// Not for ever: nothing cuts a start off, so neither its Pod nor the agent could end.
+    async fn services_known(&self) -> Result<(), String> {
+        tokio::time::timeout(SERVICES_WAIT, self.known.wait()).await.map(drop).map_err(|_| "Services could not be listed yet".to_owned())
     }
 
     async fn make(&self, cluster: &ClusterNetwork) -> Result<Option<Ready>, String> {
         let Some(pods) = self.runtime.pod_network(cluster.service_range).await.map_err(|error| error.to_string())? else {
             return Ok(None);
         };
-        self.known.wait().await;
+        // The rules of an earlier agent still deliver to ports of the machine and to other machines: the first ones here must, too.
+        let _ = tokio::time::timeout(FIRST_RULES_WAIT, futures::future::join(self.pods.synced(), self.knows_elsewhere.wait())).await;
         let (api, to_api) = api_for_pods(cluster, pods).await?;
         let bound = dns::bind(pods.gateway).await.map_err(|error| format!("serve names on {}: {error}", pods.gateway))?;
         let ready = Ready { pods, api, dns: ClusterDns { domain: DOMAIN.into(), server: pods.gateway }, dns_detours: bound.detours() };
@@ -144,7 +159,7 @@ impl Network {
         tasks.spawn(task)
     }
 
-    /// Brings the machine's rules to what Services and Pods say now. Nothing before the first Pod needed the network, or a node port.
+    /// Brings the machine's rules to what Services and Pods say now. Only routes before the first Pod or node port needs more.
     pub(super) async fn apply(&self) -> Result<(), String> {
         // Every machine has these, also one without Pods.
         let has_node_ports = self.services.borrow().values().flat_map(|service| &service.ports).any(|port| port.node_port.is_some());
@@ -153,18 +168,24 @@ impl Network {
         }
         match (&self.cluster, self.ready.get()) {
             (Some(cluster), Some(Some(ready))) => self.apply_to(cluster, ready).await,
-            _ => Ok(()),
+            // Pods in the machine's own network need nothing else.
+            _ => self.keep_routes().await.map_err(|error| error.to_string()),
         }
     }
 
     /// Brings back what somebody has taken away: a firewall its rules, a link that went down its routes.
     pub(super) async fn restore(&self) -> Result<(), Error> {
-        let routes = self.range().and(self.elsewhere.borrow().clone());
+        self.keep_routes().await?;
+        self.runtime.restore_forwarding().await
+    }
+
+    async fn keep_routes(&self) -> Result<(), Error> {
+        let routes = self.elsewhere.borrow().clone();
         // A node that is alone has none to lose, and leaves alone those of another cluster's node on this machine.
-        if let Some(routes) = routes.filter(|routes| !routes.is_empty()) {
+        if let Some(routes) = routes.filter(|routes| self.has_routes.swap(!routes.is_empty(), Ordering::Relaxed) || !routes.is_empty()) {
             self.tell_unreachable(self.runtime.route(&routes).await?);
         }
-        self.runtime.restore_forwarding().await
+        Ok(())
     }
 
     async fn apply_to(&self, cluster: &ClusterNetwork, ready: &Ready) -> Result<(), String> {

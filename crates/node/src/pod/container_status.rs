@@ -9,14 +9,16 @@ use k8s_openapi::api::core::v1::{
     VolumeMount, VolumeMountStatus,
 };
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use piecework_api::text::cut;
 use piecework_api::time::whole_seconds;
 use piecework_runtime::Exit;
 
 use super::attempt::{Attempt, AttemptState};
-use super::observed::{Container, FAILED_MOUNT, Image, ImageFailure, SANDBOX_CHANGED};
+use super::observed::{Container, FAILED_MOUNT, Image, ImageFailure, SANDBOX_CHANGED, WITHDRAWN};
 use super::outcome::{self, Next};
 use super::spec::Policy;
 use crate::elapsed;
+use crate::limits::STATUS_TEXT_BYTES;
 
 /// What upstream says of a container whose end nobody saw.
 const LOST: &str = "The container could not be located when the pod was terminated";
@@ -52,7 +54,7 @@ pub enum Restart {
 pub fn container_status(spec: &ContainerSpec, known: Option<&Container>, around: Surroundings<'_>) -> ContainerStatus {
     let mut status = ContainerStatus {
         name: spec.name.clone(),
-        image: spec.image.clone().unwrap_or_default(),
+        image: cut(spec.image.as_deref().unwrap_or_default(), STATUS_TEXT_BYTES).to_owned(),
         last_state: Some(ContainerState::default()),
         started: Some(false),
         volume_mounts: volume_mounts(spec),
@@ -155,13 +157,15 @@ fn problem(spec: &ContainerSpec, container: &Container, now: Timestamp) -> Optio
             Some(waiting("ImagePullBackOff", Some(format!("Back-off pulling image {image:?}"))))
         }
         _ => {
-            let refusal = container.refusal.as_ref().filter(|refusal| ![FAILED_MOUNT, SANDBOX_CHANGED].contains(&refusal.reason));
+            let refusal =
+                container.refusal.as_ref().filter(|refusal| ![FAILED_MOUNT, SANDBOX_CHANGED, WITHDRAWN].contains(&refusal.reason));
             refusal.map(|refusal| waiting(refusal.reason, Some(refusal.message.clone())))
         }
     }
 }
 
 fn waiting(reason: &str, message: Option<String>) -> ContainerState {
+    let message = message.map(|message| cut(&message, STATUS_TEXT_BYTES).to_owned());
     ContainerState { waiting: Some(ContainerStateWaiting { reason: Some(reason.to_owned()), message }), ..ContainerState::default() }
 }
 
@@ -188,7 +192,7 @@ fn volume_mounts(spec: &ContainerSpec) -> Option<Vec<VolumeMountStatus>> {
 pub fn shorten_messages(status: &mut ContainerStatus, bytes: usize) {
     for state in [&mut status.state, &mut status.last_state].into_iter().flatten() {
         if let Some(message) = state.terminated.as_mut().and_then(|ended| ended.message.as_mut()) {
-            message.truncate(piecework_api::text::cut(message, bytes).len());
+            message.truncate(cut(message, bytes).len());
         }
     }
 }

@@ -234,13 +234,9 @@ impl World {
                 self.tell(&container, attempt, state);
             }
             PodAction::StartContainer { container, attempt } => {
-                self.observed.apply(Observation::StartRefused {
-                    container,
-                    attempt,
-                    reason: "CreateContainerError",
-                    message: "no".into(),
-                    at,
-                });
+                let (reason, message) =
+                    if index.is_multiple_of(2) { ("CreateContainerError", "no") } else { (super::observed::WITHDRAWN, "") };
+                self.observed.apply(Observation::StartRefused { container, attempt, reason, message: message.into(), at });
             }
             PodAction::RunPostStart { container, attempt, id } => {
                 let hook = if works { Hook::Done } else { Hook::Failed };
@@ -276,6 +272,7 @@ impl World {
             PodAction::UpdateStatus(status) => {
                 if let Some(pod) = self.pod.as_mut().filter(|_| works) {
                     ends_stay(pod, &status);
+                    assert!(!serde_json::json!(status).to_string().contains(r#""message":"""#), "the server would drop it: {status:?}");
                     pod.status = Some(*status.clone());
                     assert_eq!(status_patch(pod, &status), None, "a written status is not written again");
                     let phase = spec::phase(pod).to_owned();

@@ -163,6 +163,14 @@ fn a_second_wish_to_stop_counts_from_then_and_can_only_shorten() {
 }
 
 #[test]
+fn a_start_that_hangs_keeps_no_other_container_of_a_pod_that_is_gone() {
+    let starting = Observation::Starting { container: "b".into(), attempt: 0, id: "b".into() };
+    let mut known = known(&["a", "b"], vec![running("a", 0, 0), starting]);
+    assert_eq!(follow(None, &mut known, 5), ["term a", "wake 7"]);
+    assert_eq!(follow(None, &mut known, 7), ["kill a"]);
+}
+
+#[test]
 fn a_forced_deletion_leaves_a_moment_unless_the_pod_wants_none() {
     let live = known(&["a"], vec![running("a", 0, 0)]);
     assert_eq!(words(&deleted(0, 0), &live, 5), ["kill a"]);

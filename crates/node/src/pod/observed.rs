@@ -134,6 +134,8 @@ pub enum ImageFailure {
 pub const FAILED_MOUNT: &str = "FailedMount";
 /// Reason of a start that was refused because the sandbox has died: it is made anew. Not shown in the status either.
 pub const SANDBOX_CHANGED: &str = "SandboxChanged";
+/// Reason of a start that was not wanted any more. Nothing was wrong: the status goes on saying what it said.
+pub const WITHDRAWN: &str = "Withdrawn";
 
 /// A container that could not be made: `CreateContainerConfigError`, `CreateContainerError` or `FailedMount`.
 #[derive(Debug, Clone, PartialEq)]

@@ -6,7 +6,7 @@
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Container as ContainerSpec, Pod, PodSpec, PodStatus};
 
-use super::attempt::{AttemptState, Hook};
+use super::attempt::{Attempt, AttemptState, Hook};
 use super::observed::{Container, Image, ImageFailure, Observed, Sandbox, Volumes};
 use super::outcome::{self, Next, Stop};
 use super::probe::{self, ProbeKind};
@@ -148,7 +148,16 @@ fn gone(observed: &Observed, now: Timestamp) -> Vec<PodAction> {
     if observed.live().any(|(_, _, attempt)| attempt.state == AttemptState::Starting)
         || matches!(observed.sandbox, Sandbox::Creating { .. })
     {
-        // What is being made is waited for, so that it cannot appear after the removal.
+        // What is being made is waited for, so that it cannot appear after the removal. That may take long, and the others have no room
+        // any more.
+        if !termination::last_moment(observed, now, &mut actions) {
+            let kill = |(name, attempt, known): (&str, u32, &Attempt)| PodAction::Kill {
+                container: name.to_owned(),
+                attempt,
+                id: known.id.clone(),
+            };
+            actions.extend(termination::running(observed).map(kill));
+        }
         return actions;
     }
     match observed.sandbox {

@@ -65,7 +65,7 @@ pub fn stop_pod(pod: &Pod, observed: &Observed, now: Timestamp, actions: &mut Ve
 
 /// Of a Pod whose object is gone: all that runs gets its stop signal and a moment, as from a kubelet. Out: whether that still lasts.
 pub fn last_moment(observed: &Observed, now: Timestamp, actions: &mut Vec<PodAction>) -> bool {
-    if observed.live().next().is_none() {
+    if running(observed).next().is_none() {
         return false;
     }
     // Beyond the grace period: that of a deletion by force is over at once, and a Job lets go of the object just after it.
@@ -73,7 +73,7 @@ pub fn last_moment(observed: &Observed, now: Timestamp, actions: &mut Vec<PodAct
     if deadline <= now {
         return false;
     }
-    for (name, attempt, known) in observed.live() {
+    for (name, attempt, known) in running(observed) {
         let container = name.to_owned();
         if known.termination.is_none() {
             let container = container.clone();
@@ -85,6 +85,11 @@ pub fn last_moment(observed: &Observed, now: Timestamp, actions: &mut Vec<PodAct
     }
     actions.push(PodAction::WakeAt(deadline));
     true
+}
+
+/// Not those that are being started: no signal would reach them.
+pub fn running(observed: &Observed) -> impl Iterator<Item = (&str, u32, &Attempt)> {
+    observed.live().filter(|(_, _, attempt)| attempt.running_since().is_some())
 }
 
 /// Each wish to stop the Pod counts its grace period from when it is seen, and the one that ends first holds.

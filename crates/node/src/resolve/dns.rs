@@ -100,7 +100,7 @@ impl File {
         for option in config.options.iter().flatten().rev() {
             let name = option.name.as_deref().unwrap_or_default();
             if named.insert(name) {
-                own.push(option.value.as_ref().map_or(name.to_owned(), |value| format!("{name}:{value}")));
+                own.push(given(&option.value).map_or(name.to_owned(), |value| format!("{name}:{value}")));
             }
         }
         self.options.retain(|has| !named.contains(has.split(':').next().unwrap_or_default()));

@@ -58,7 +58,7 @@ pub fn environment(
             if binary || !is_environment_name(&name) {
                 continue;
             }
-            let value = String::from_utf8_lossy(value).into_owned();
+            let value = text(key, value)?;
             known.insert(name.clone(), value.clone());
             own.insert(name.clone());
             list.set(&name, value)?;
@@ -103,13 +103,13 @@ fn referenced(
         // `binaryData` is for files.
         let binary = sources.binary.contains(&(selector.name.clone(), selector.key.clone()));
         let found = whole(&sources.config_maps, "configmap", &selector.name, selector.optional)?.map(|data| data.get(&selector.key));
-        return value(found.map(|value| value.filter(|_| !binary)), selector.optional, || {
+        return value(&selector.key, found.map(|value| value.filter(|_| !binary)), selector.optional, || {
             missing("ConfigMap", &selector.name, &selector.key)
         });
     }
     if let Some(selector) = &from.secret_key_ref {
         let found = whole(&sources.secrets, "secret", &selector.name, selector.optional)?.map(|data| data.get(&selector.key));
-        return value(found, selector.optional, || missing("Secret", &selector.name, &selector.key));
+        return value(&selector.key, found, selector.optional, || missing("Secret", &selector.name, &selector.key));
     }
     Err(ConfigError("env[].valueFrom names no source that is supported".into()))
 }
@@ -124,15 +124,21 @@ fn whole<'a>(data: &'a Data, kind: &str, name: &str, optional: Option<bool>) -> 
 
 /// `found`: None when there is no such object, Some(None) when it has no such key.
 fn value(
+    key: &str,
     found: Option<Option<&Vec<u8>>>,
     optional: Option<bool>,
     missing: impl FnOnce() -> ConfigError,
 ) -> Result<Option<String>, ConfigError> {
     match found {
-        Some(Some(value)) => Ok(Some(String::from_utf8_lossy(value).into_owned())),
+        Some(Some(value)) => text(key, value).map(Some),
         Some(None) if optional != Some(true) => Err(missing()),
         _ => Ok(None),
     }
+}
+
+/// With other bytes a password would be another one. The error never has the value.
+fn text(key: &str, value: &[u8]) -> Result<String, ConfigError> {
+    String::from_utf8(value.to_vec()).map_err(|_| ConfigError(format!("key {key} of a Secret is not UTF-8, so it cannot be a variable")))
 }
 
 /// Keys of a ConfigMap that cannot be a variable are left out, as the API promises.
@@ -187,7 +193,7 @@ mod tests {
         let data = |value: &str| [("k".to_owned(), value.as_bytes().to_vec()), ("1bad".to_owned(), b"x".to_vec())].into();
         let sources = Sources {
             config_maps: [("cm".to_owned(), data("from-map"))].into(),
-            secrets: [("sec".to_owned(), data("from-secret"))].into(),
+            secrets: [("sec".to_owned(), data("from-secret")), ("latin".to_owned(), [("k".to_owned(), b"p\xe4".to_vec())].into())].into(),
             ..Sources::default()
         };
         let facts = NodeFacts {
@@ -289,6 +295,7 @@ mod tests {
                 "couldn't find key no in Secret n/sec",
             ),
             (json!({"envFrom": [{"secretRef": {"name": "no"}}]}), "secret \"no\" not found"),
+            (json!({"envFrom": [{"secretRef": {"name": "latin"}}]}), "key k of a Secret is not UTF-8, so it cannot be a variable"),
             (
                 json!({"env": [{"name": "V", "valueFrom": {"fieldRef": {"fieldPath": "spec.x"}}}]}),
                 "fieldRef.fieldPath \"spec.x\" is not supported",

@@ -49,6 +49,9 @@ pub fn projected(volume: &str, source: &ProjectedVolumeSource, from: &Origin<'_>
             let owner = from.pod.spec.as_ref().and_then(only_user);
             let guarded = owner.is_some() || from.pod.spec.as_ref().and_then(group).is_some();
             vec![File { path: inside(&part.path)?, content, mode: if guarded { TOKEN_MODE } else { mode_bits(mode) }, owner }]
+        } else if *part == Default::default() {
+            // As a template leaves it whose branch is off.
+            Vec::new()
         } else {
             return Err(ConfigError(format!("volume {volume:?} has a source that is not supported")));
         };

@@ -1,7 +1,7 @@
 //! The newest state of a Pod: what the watch said, and until it says so what this agent wrote.
 //!
 //! In: versions from the watch, statuses that were written. Out: the newest Pod. Never: a copy of its own for longer than the watch takes
-//! to show the write (a node may have thousands of Pods); brings back a Pod that the watch said is gone.
+//! to show a write that changed something (a node may have thousands of Pods); brings back a Pod that the watch said is gone.
 
 use std::sync::Arc;
 
@@ -38,10 +38,12 @@ impl Desired {
         self.newest.as_ref()
     }
 
-    /// `version`: of the Pod with this status, as the answer to the write has it.
-    pub fn written(&mut self, version: Option<&str>, status: PodStatus) {
+    /// `version`: of the Pod with this status, as the answer to the write has it. `before`: that which the write began with.
+    pub fn written(&mut self, before: Option<&str>, version: Option<&str>, status: PodStatus) {
         let number = comparable(version);
-        if let Some(pod) = self.newest.as_deref().filter(|_| number > self.shown) {
+        // The server has it already, in words of its own. To wait for ours would be to write it again and again.
+        let is_as_good = version == before && number == self.shown && number > 0;
+        if let Some(pod) = self.newest.as_deref().filter(|_| number > self.shown || is_as_good) {
             let mut pod = Pod { metadata: pod.metadata.clone(), spec: pod.spec.clone(), status: Some(status) };
             pod.metadata.resource_version = version.map(str::to_owned);
             self.newest = Some(Arc::new(pod));
@@ -91,7 +93,7 @@ mod tests {
         for (watched, written, newest, shown) in cases {
             let mut desired = Desired::default();
             desired.watched(pod(watched, "watched"));
-            desired.written(Some(written), status("written"));
+            desired.written(Some("1"), Some(written), status("written"));
             assert_eq!((phase(&desired).as_str(), desired.shows_what_was_written()), (newest, shown), "{watched} {written}");
             desired.watched(None);
             assert!(desired.newest().is_none() && desired.shows_what_was_written() && desired.last_seen().is_some());
@@ -99,15 +101,23 @@ mod tests {
     }
 
     #[test]
+    fn a_write_that_changed_nothing_is_not_due_again() {
+        let mut desired = Desired::default();
+        desired.watched(pod("5", "in the server's words"));
+        desired.written(Some("5"), Some("5"), status("written"));
+        assert_eq!((phase(&desired).as_str(), desired.shows_what_was_written()), ("written", true));
+    }
+
+    #[test]
     fn the_watch_catches_up_or_begins_anew() {
         let mut desired = Desired::default();
         desired.watched(pod("7", "watched"));
-        desired.written(Some("10"), status("written"));
+        desired.written(Some("7"), Some("10"), status("written"));
         desired.watched(pod("8", "somebody else's"));
         assert_eq!(phase(&desired), "written");
         desired.watched(pod("10", "written"));
         assert!(desired.shows_what_was_written());
-        desired.written(Some("12"), status("lost"));
+        desired.written(Some("10"), Some("12"), status("lost"));
         desired.watched(pod("3", "restored"));
         assert_eq!((phase(&desired).as_str(), desired.shows_what_was_written()), ("restored", true));
     }

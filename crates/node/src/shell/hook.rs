@@ -39,7 +39,7 @@ async fn run(context: &Context, pod: &Pod, endpoint: Endpoint<'_>, handler: Opti
 
 async fn ask(context: &Context, endpoint: Endpoint<'_>, handler: &LifecycleHandler) -> Answered {
     if let Some(action) = &handler.exec {
-        return exec::run(context, endpoint, action).await;
+        return exec::run(context, endpoint, action, Purpose::Lifecycle).await;
     }
     if let Some(action) = &handler.http_get {
         // Any answer will do: a hook tells the container something, it does not ask.

@@ -59,6 +59,7 @@ impl Paths {
         let name = pod.metadata.name.as_deref().unwrap_or_default();
         let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
         let uid = pod.metadata.uid.as_deref().unwrap_or_default();
+        let name = piecework_api::text::cut(name, (libc::NAME_MAX as usize).saturating_sub(namespace.len() + uid.len() + "__".len()));
         self.logs().join(safe(&format!("{namespace}_{name}_{uid}")))
     }
 
@@ -97,5 +98,14 @@ mod tests {
         assert_eq!(paths.volumes("../../etc"), PathBuf::from("/d/volumes/_.._.._etc"));
         assert_eq!(paths.volumes(""), PathBuf::from("/d/volumes/_"));
         assert_eq!(uid_of_log_directory("ns_pod_u-1"), Some("u-1"));
+    }
+
+    #[test]
+    fn the_longest_names_fit_into_that_of_a_directory() {
+        let (mut pod, uid) = (Pod::default(), "u".repeat(36));
+        (pod.metadata.namespace, pod.metadata.name, pod.metadata.uid) = (Some("n".repeat(63)), Some("p".repeat(253)), Some(uid.clone()));
+        let logs = Paths::new(PathBuf::from("/d")).pod_logs(&pod);
+        let name = logs.file_name().and_then(|name| name.to_str()).unwrap_or_default();
+        assert_eq!((name.len(), uid_of_log_directory(name)), (255, Some(uid.as_str())));
     }
 }

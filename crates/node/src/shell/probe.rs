@@ -13,6 +13,7 @@ use super::events;
 use super::handler::http::Purpose;
 use super::handler::{Endpoint, Failure, authority, exec, grpc, http, port, tcp};
 use crate::elapsed;
+use crate::limits::PROBED_END_PATIENCE;
 use crate::pod::observed::Observation;
 use crate::pod::probe::{self, Answer, ProbeKind, Thresholds};
 use crate::resolve::expand::expand_words;
@@ -39,6 +40,10 @@ pub async fn probe(
             Err(Failure::Answered(too_late(endpoint, probe, &timeout, connected.load(Ordering::Relaxed))))
         }
     };
+    // A container that ends takes its probe along, and is reported after it. For that it must not run again. Twice: containerd tells at
+    // once only when it is asked.
+    let has_ended = async || matches!(tokio::time::timeout(PROBED_END_PATIENCE, context.runtime.wait_container(id)).await, Ok(Ok(_)));
+    let is_moot = answered.is_err() && kind != ProbeKind::Readiness && (has_ended().await || has_ended().await);
     let tell = |reason: &str, message: String| events::warning(context, pod, Some(&container.name), reason, message);
     let answer = match answered {
         Ok(warning) => {
@@ -47,6 +52,7 @@ pub async fn probe(
             }
             Answer::Success
         }
+        Err(_) if is_moot => Answer::Unknown,
         Err(Failure::Answered(text)) => {
             tell("Unhealthy", format!("{} probe failed: {text}", kind.title()));
             Answer::Failure
@@ -63,7 +69,7 @@ pub async fn probe(
 /// `Ok` with a text: a success that is worth a warning.
 async fn ask(context: &Context, endpoint: Endpoint<'_>, probe: &Probe, connected: &AtomicBool) -> Result<Option<String>, Failure> {
     if let Some(action) = &probe.exec {
-        return exec::run(context, endpoint, &expanded(endpoint.container, action)).await.map(|_| None);
+        return exec::run(context, endpoint, &expanded(endpoint.container, action), Purpose::Probe).await.map(|_| None);
     }
     if let Some(action) = &probe.http_get {
         let reply = http::get(endpoint, action, Purpose::Probe).await?;

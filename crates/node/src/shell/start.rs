@@ -17,7 +17,7 @@ use super::withdrawal::Withdrawal;
 use super::{disk, events, follow, sources};
 use crate::limits::LOGS_OF_EARLIER_RUNS;
 use crate::pod::attempt::AttemptState;
-use crate::pod::observed::{FAILED_MOUNT, Observation, SANDBOX_CHANGED};
+use crate::pod::observed::{FAILED_MOUNT, Observation, SANDBOX_CHANGED, WITHDRAWN};
 use crate::resolve::Unmade;
 use crate::resolve::container::{Ingredients, container_spec};
 use crate::resolve::downward::NodeFacts;
@@ -25,8 +25,6 @@ use crate::resolve::sources::wanted;
 
 const CONFIG: &str = "CreateContainerConfigError";
 const CREATE: &str = "CreateContainerError";
-/// Nothing was wrong: the status goes on saying what it said.
-const WITHDRAWN: &str = "ContainerCreating";
 
 /// A container whose processes another one is to see.
 #[derive(Debug, Clone)]
@@ -134,7 +132,7 @@ async fn try_start(
     let uid = pod.metadata.uid.as_deref().unwrap_or_default();
     let host_network = pod_spec.host_network == Some(true);
     let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
-    let links = context.network.links(namespace, host_network, pod_spec.enable_service_links != Some(false)).await;
+    let links = context.network.links(namespace, host_network, pod_spec.enable_service_links != Some(false)).await.map_err(config)?;
     let ingredients = Ingredients {
         pod,
         container,

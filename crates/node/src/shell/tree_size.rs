@@ -1,15 +1,17 @@
 //! What `du` would say of a directory that a container writes to.
 //!
 //! In: a path. Out: bytes and inodes. Never: a link followed; a whole path of something inside, which a container can make longer than the
-//! kernel takes; an open file for every level.
+//! kernel takes; an open file for every level; a question to what is mounted there, which may never answer.
 
 use std::collections::BTreeSet;
 use std::ffi::{OsStr, OsString};
-use std::fs::{File, Metadata, OpenOptions};
+use std::fs::{File, OpenOptions};
 use std::io;
-use std::os::fd::AsRawFd;
+use std::os::fd::{AsFd, AsRawFd};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
+
+use rustix::fs::{AtFlags, CWD, FileType, Statx, StatxAttributes, StatxFlags, statx};
 
 /// Bytes of the blocks that stat counts.
 const BLOCK: u64 = 512;
@@ -23,8 +25,8 @@ pub struct Size {
 }
 
 impl Size {
-    fn add(&mut self, found: &Metadata) {
-        self.bytes = self.bytes.saturating_add(found.blocks().saturating_mul(BLOCK));
+    fn add(&mut self, found: &Statx) {
+        self.bytes = self.bytes.saturating_add(found.stx_blocks.saturating_mul(BLOCK));
         self.inodes = self.inodes.saturating_add(1);
     }
 }
@@ -39,25 +41,26 @@ struct Level {
 
 /// Entries that go away or are moved meanwhile may count nothing.
 pub fn of(path: &Path) -> io::Result<Size> {
-    let top = std::fs::symlink_metadata(path)?;
+    let Some(top) = unless_mounted(CWD, path)? else { return Ok(Size::default()) };
     let (mut sum, mut linked) = (Size::default(), BTreeSet::new());
     sum.add(&top);
     let mut enter = |directory: File, inode: u64| {
         let mut waiting = Vec::new();
         for entry in std::fs::read_dir(within(&directory, ".")).into_iter().flatten().flatten() {
-            // Of a link this is the link.
-            let Ok(inner) = entry.metadata() else { continue };
-            // Conda and uv give one file many names: it takes its room once.
-            if inner.is_dir() || inner.nlink() <= 1 || linked.insert(inner.ino()) {
+            let name = entry.file_name();
+            let Ok(Some(inner)) = unless_mounted(&directory, Path::new(&name)) else { continue };
+            let is_directory = FileType::from_raw_mode(inner.stx_mode.into()).is_dir();
+            // Conda and uv give one file many names: it takes its room once. Each subvolume of btrfs has inode numbers of its own.
+            if is_directory || inner.stx_nlink <= 1 || linked.insert((inner.stx_dev_minor, inner.stx_ino)) {
                 sum.add(&inner);
             }
-            if inner.is_dir() && inner.dev() == top.dev() {
-                waiting.push((entry.file_name(), inner.ino()));
+            if is_directory {
+                waiting.push((name, inner.stx_ino));
             }
         }
         Level { open: Some(directory), inode, waiting }
     };
-    let mut way: Vec<Level> = open(path).map(|directory| enter(directory, top.ino())).into_iter().collect();
+    let mut way: Vec<Level> = open(path).map(|directory| enter(directory, top.stx_ino)).into_iter().collect();
     while let Some(mut level) = way.pop() {
         let Some(directory) = &level.open else { continue };
         if let Some((name, inode)) = level.waiting.pop() {
@@ -71,6 +74,13 @@ pub fn of(path: &Path) -> io::Result<Size> {
         }
     }
     Ok(sum)
+}
+
+/// Of a link, the link. `None`: something is mounted there. Devices do not tell that: each subvolume of btrfs is one.
+fn unless_mounted(directory: impl AsFd, name: &Path) -> io::Result<Option<Statx>> {
+    let without_asking = AtFlags::SYMLINK_NOFOLLOW | AtFlags::NO_AUTOMOUNT | AtFlags::STATX_DONT_SYNC;
+    let found = statx(directory, name, without_asking, StatxFlags::BASIC_STATS)?;
+    Ok(Some(found).filter(|found| !found.stx_attributes.contains(StatxAttributes::MOUNT_ROOT)))
 }
 
 /// This link of the kernel's leads to the open directory, wherever it is now.
@@ -100,6 +110,24 @@ mod tests {
             directory = open(&within(&directory, &name)).unwrap();
         }
         assert_eq!(of(root.path()).unwrap().inodes, 1 + 10 * OPEN_LEVELS as u64);
+    }
+
+    #[test]
+    fn a_mount_that_never_answers_is_neither_measured_nor_in_the_way() {
+        let device = OpenOptions::new().read(true).write(true).open("/dev/fuse");
+        let (true, Ok(device)) = (nix::unistd::geteuid().is_root(), device) else {
+            return eprintln!("skipped: needs root and /dev/fuse");
+        };
+        let root = tempfile::tempdir().unwrap();
+        let volumes = root.path().join("volumes");
+        let (outer, dead) = (volumes.join("v"), volumes.join("v/dead"));
+        std::fs::create_dir_all(&dead).unwrap();
+        // Nobody reads the device.
+        let options = format!("fd={},rootmode=40000,user_id=0,group_id=0", device.as_raw_fd());
+        nix::mount::mount(Some("dead"), &dead, Some("fuse"), nix::mount::MsFlags::empty(), Some(options.as_str())).unwrap();
+        assert_eq!([&outer, &dead].map(|path| of(path).unwrap().inodes), [1, 0]);
+        crate::shell::volume::remove_all(&outer).unwrap();
+        assert!(!outer.exists());
     }
 
     #[test]

@@ -84,25 +84,15 @@ fn empty_dir(path: &Path, group: Option<u32>, mode: u32, memory: Option<u64>) ->
 
 /// Unmounts what is mounted on the path or below it, and removes it.
 fn release(path: &Path) -> io::Result<()> {
-    let below = |error: &io::Error| error.kind() == io::ErrorKind::NotFound;
-    let parent = match fs::symlink_metadata(path.parent().unwrap_or(Path::new("/"))) {
-        Err(error) if below(&error) => return Ok(()),
-        parent => parent?.dev(),
-    };
     loop {
-        let removed = match fs::symlink_metadata(path) {
-            Err(error) if below(&error) => return Ok(()),
-            Ok(found) if !found.is_dir() => return fs::remove_file(path),
-            Ok(found) if found.dev() == parent => remove_tree(path),
-            Ok(_) => {
-                umount2(path, MntFlags::MNT_DETACH)?;
-                continue;
-            }
-            // A FUSE filesystem whose program is gone does not even say what it is.
-            Err(error) => Err(error),
+        // Nothing here asks what is mounted: it may not answer.
+        let error = match remove_tree(path) {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => error,
+            _ => return Ok(()),
         };
-        if removed.is_ok() || !unmount_below(path)? {
-            return removed;
+        // A volume in memory, mostly: that is cheaper than the list of all mounts.
+        if umount2(path, MntFlags::MNT_DETACH | MntFlags::UMOUNT_NOFOLLOW).is_err() && !unmount_below(path)? {
+            return Err(error);
         }
     }
 }

@@ -65,7 +65,11 @@ impl Worker {
             (PodAction::PullImage { container }, Some(pod)) => {
                 let Some((specification, _)) = self.described(&pod, &container) else { return };
                 self.observed.apply(Observation::ImagePulling { container });
-                self.begin_abortable(async move { image::ensure(&context, &pod, &specification).await });
+                spawn_unless_ready(
+                    async move { image::ensure(&context, &pod, &specification).await },
+                    &mut self.pulling,
+                    &mut self.at_once,
+                );
             }
             (PodAction::StartContainer { container, attempt }, Some(pod)) => {
                 let Some((specification, target)) = self.described(&pod, &container) else { return };
@@ -194,7 +198,7 @@ impl Worker {
                 let shown = updates.wait_for(|shown| shown.as_deref().is_none_or(spec::has_ended));
                 let _ = tokio::time::timeout(END_SHOWN_PATIENCE, shown).await;
             }
-            Done::StatusWritten(Box::new((*status, written)))
+            Done::StatusWritten(pod, Box::new((*status, written)))
         });
     }
 

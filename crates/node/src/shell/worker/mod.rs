@@ -53,6 +53,8 @@ pub struct Worker {
     withdrawal: Withdrawal,
     /// Waits, pulls and writes, which may be.
     waiting: JoinSet<Done>,
+    /// The same, but also when the Pod has ended: it may stay for long, and others wait for their turn at the registry.
+    pulling: JoinSet<Done>,
     /// Results that needed no task.
     at_once: Vec<Done>,
     followed: BTreeSet<String>,
@@ -130,6 +132,7 @@ impl Worker {
             making: JoinSet::new(),
             withdrawal: Withdrawal::default(),
             waiting: JoinSet::new(),
+            pulling: JoinSet::new(),
             at_once: Vec::new(),
             followed: BTreeSet::new(),
             signalled: BTreeSet::new(),
@@ -196,12 +199,14 @@ impl Worker {
                 Ok(()) = self.evictions.changed() => self.look_for_eviction(),
                 Some(done) = self.making.join_next() => self.take(done),
                 Some(done) = self.waiting.join_next() => self.take(done),
+                Some(done) = self.pulling.join_next() => self.take(done),
                 Some(done) = self.refreshing.join_next() => self.take(done),
                 () = tokio::time::sleep_until(wake.unwrap_or_else(Instant::now)), if wake.is_some() => {}
             }
         }
         self.withdrawal.set(true);
         self.waiting.abort_all();
+        self.pulling.abort_all();
         self.refreshing.abort_all();
         while let Some(done) = self.making.join_next().await {
             self.take(done);
@@ -241,6 +246,9 @@ impl Worker {
         let instant = Instant::now();
         let pod = self.desired.newest();
         self.withdrawal.set(pod.as_deref().is_none_or(|pod| outcome::stop(pod, &self.observed, now).is_some()));
+        if !self.pulling.is_empty() && pod.as_deref().is_some_and(spec::has_ended) {
+            self.pulling = JoinSet::new();
+        }
         let mut wake: Option<Instant> = None;
         // Asked once: who holds a status back must also wake up for it.
         let silent_until = self.status_delay.until().filter(|time| *time > instant);

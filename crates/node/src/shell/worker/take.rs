@@ -2,7 +2,9 @@
 //!
 //! In: ends of tasks, versions of the Pod. Out: what was observed, gates that open, an Event for a back-off. Never: begins anything.
 
-use k8s_openapi::api::core::v1::PodStatus;
+use std::sync::Arc;
+
+use k8s_openapi::api::core::v1::{Pod, PodStatus};
 use piecework_client::patch::{is_conflict, is_not_found};
 use tokio::task::JoinError;
 use tokio::time::Instant;
@@ -18,7 +20,8 @@ use crate::shell::{events, records};
 /// What a finished task brings back.
 pub(super) enum Done {
     Observed(Observation),
-    StatusWritten(Box<(PodStatus, Result<Option<String>, kube::Error>)>),
+    /// The Pod before, its new status, and its version with that.
+    StatusWritten(Arc<Pod>, Box<(PodStatus, Result<Option<String>, kube::Error>)>),
     Nothing,
     Failed(Write, String),
     /// None: it could not be written.
@@ -61,11 +64,11 @@ impl Worker {
         let instant = Instant::now();
         match done {
             Ok(Done::Observed(observation)) => self.observe(observation),
-            Ok(Done::StatusWritten(written)) => match *written {
+            Ok(Done::StatusWritten(before, written)) => match *written {
                 (status, Ok(version)) => {
                     self.status.succeeded();
                     if version.is_some() {
-                        self.desired.written(version.as_deref(), status);
+                        self.desired.written(before.metadata.resource_version.as_deref(), version.as_deref(), status);
                     }
                 }
                 (_, Err(error)) => {
