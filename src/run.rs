@@ -25,11 +25,11 @@ pub async fn main(options: RunOptions) -> anyhow::Result<ExitCode> {
     if options.attach {
         let client = verbs::client().await?;
         let namespace = options.namespace.unwrap_or_else(|| client.default_namespace().to_owned());
-        let request = Request { file: options.file, namespace, make_namespaces: false };
+        let request = Request { file: options.file, namespace, is_own_server: false };
         return Ok(ExitCode::from(run(client, request, interrupts).await));
     }
     let namespace = options.namespace.unwrap_or_else(|| "default".to_owned());
-    let request = Request { file: options.file, namespace, make_namespaces: true };
+    let request = Request { file: options.file, namespace, is_own_server: true };
     let base = data_directory::prepare(options.data_dir)?;
     ephemeral::collect_abandoned(&base).await;
     let ephemeral = Ephemeral::new(&base)?;

@@ -5,7 +5,7 @@
 
 use std::{
     fs::File,
-    io::{Read, Write},
+    io::{Read, Write, stderr},
 };
 
 use anyhow::{Context, bail};
@@ -19,6 +19,7 @@ use crate::{
     arguments::{TokenCommand, TokenCreateOptions, TokenOptions},
     data_directory,
     kubeconfig::{cluster_of, for_others},
+    verbs,
 };
 
 const ALPHABET: &[u8; 36] = b"abcdefghijklmnopqrstuvwxyz0123456789";
@@ -41,7 +42,7 @@ async fn create(options: TokenCreateOptions) -> anyhow::Result<()> {
         cluster_of(&kubeconfig).await.context("name the data directory of a server with --data-dir, or a file with --kubeconfig")?;
     let url = config.cluster_url.to_string();
     let authority = config.root_cert.as_ref().and_then(|chain| chain.first()).map(|der| certificate_pem(der));
-    let client = kube::Client::try_from(config)?;
+    let client = verbs::connect(config)?;
 
     let ttl = SignedDuration::try_from(options.ttl).context("--ttl")?;
     let expires = if ttl.is_zero() { None } else { Some(SystemClock.now().checked_add(ttl).context("--ttl")?) };
@@ -56,9 +57,12 @@ async fn create(options: TokenCreateOptions) -> anyhow::Result<()> {
         _ => String::new(),
     };
     let url = for_others(url.trim_end_matches('/'));
-    eprintln!("on the other machine: piecework agent --server {url} --token-file FILE{pin}");
+    let _ = writeln!(stderr(), "on the other machine: piecework agent --server {url} --token-file FILE{pin}");
     if ["://127.", "://localhost", "://[::1]"].iter().any(|loopback| url.contains(loopback)) {
-        eprintln!("but no other machine reaches {url}: start the server with --listen ADDRESS:6443, an address of this machine");
+        let _ = writeln!(
+            stderr(),
+            "but no other machine reaches {url}: start the server with --listen ADDRESS:6443, an address of this machine"
+        );
     }
     Ok(())
 }

@@ -37,7 +37,7 @@ pub async fn client() -> anyhow::Result<kube::Client> {
 }
 
 /// kube's own retries are made for controllers: they go on in silence for minutes.
-fn connect(cluster: kube::Config) -> anyhow::Result<kube::Client> {
+pub fn connect(cluster: kube::Config) -> anyhow::Result<kube::Client> {
     let [first, longest] = BUSY_PAUSES;
     Ok(retries::client(cluster, RetryPolicy::new(first, longest, BUSY_RETRIES, true)?)?)
 }

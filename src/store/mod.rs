@@ -73,8 +73,12 @@ impl StoreOptions {
     pub fn plan(&self, below: &str) -> anyhow::Result<StorePlan> {
         Ok(match &self.store {
             StoreChoice::Embedded => {
-                let given = [("--etcd-ca", &self.etcd.etcd_ca), ("--etcd-cert", &self.etcd.etcd_cert)];
-                if let Some((flag, _)) = given.iter().find(|(_, file)| file.is_some()) {
+                let given = [
+                    ("--etcd-ca", self.etcd.etcd_ca.is_some()),
+                    ("--etcd-cert", self.etcd.etcd_cert.is_some()),
+                    ("--etcd-prefix", self.etcd.etcd_prefix != piecework_store::etcd::DEFAULT_PREFIX),
+                ];
+                if let Some((flag, _)) = given.iter().find(|(_, is_given)| *is_given) {
                     bail!("{flag} goes with --store etcd=URL");
                 }
                 StorePlan::Embedded

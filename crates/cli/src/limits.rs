@@ -40,6 +40,10 @@ pub const MAX_LOG_STREAMS: usize = 64;
 pub const DELETIONS_AT_ONCE: usize = 32;
 /// How long an interrupt waits for the answer to the creation of a Job.
 pub const INTERRUPTED_CREATION_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long `run` waits for what it only tidies: Pods that a second interrupt has ended, the Jobs of a refused manifest, a time to live.
+pub const CLEARING_UP_TIMEOUT: Duration = Duration::from_secs(10);
+/// The least `ttlSecondsAfterFinished` of a Job while `run` follows it.
+pub const FOLLOWED_TIME_TO_LIVE_SECONDS: u64 = 3600;
 /// Bytes that wait for the reader of what `run` prints, before that takes no further lines.
 pub const UNPRINTED_BYTES: usize = 256 << 10;
 /// How long an interrupted `run` waits for its last lines to be read.

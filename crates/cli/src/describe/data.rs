@@ -4,7 +4,8 @@ use super::{
     generic::heading,
     text::{Text, pairs, scalar},
 };
-use serde_json::Value;
+use crate::three_way::LAST_APPLIED;
+use serde_json::{Value, json};
 
 pub fn config_map(object: &Value, out: &mut Text) {
     heading(object, out);
@@ -23,7 +24,10 @@ pub fn config_map(object: &Value, out: &mut Text) {
 }
 
 pub fn secret(object: &Value, out: &mut Text) {
-    heading(object, out);
+    // What `apply` has noted is the whole manifest, with the values.
+    let mut metadata = object["metadata"].clone();
+    metadata.get_mut("annotations").and_then(Value::as_object_mut).map(|annotations| annotations.remove(LAST_APPLIED));
+    heading(&json!({"metadata": metadata}), out);
     out.raw(0, "");
     out.line(0, "Type", scalar(&object["type"]));
     section("Data", out);

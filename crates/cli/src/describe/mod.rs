@@ -46,7 +46,11 @@ pub async fn describe(context: &Context, options: DescribeOptions) -> Result<(),
         match objects(context, &object).await {
             Ok(found) => {
                 for found in found {
-                    let events = events::of(&context.server, &found).await?;
+                    let events = match events::of(&context.server, &found).await {
+                        // Whoever may not read Events goes without.
+                        Err(failure) if failure.code() == 403 => Vec::new(),
+                        events => events?,
+                    };
                     texts.push(describe_one(context, &found, &events));
                 }
             }

@@ -145,7 +145,7 @@ impl Follower {
     }
 
     /// Prints one item of the logs.
-    pub fn item(&mut self, item: Item, progress: &Progress) {
+    fn item(&mut self, item: Item, progress: &Progress) {
         match item {
             Item::Line { pod, container, text } => {
                 let prefix = if self.prefix { format!("[{pod}/{container}] ") } else { String::new() };
@@ -163,8 +163,16 @@ impl Follower {
     }
 
     /// Log lines while something else is waited for.
-    pub async fn next_item(&mut self) -> Item {
-        self.logs.next().await
+    pub async fn print_next(&mut self, progress: &mut Progress) -> Result<(), Failure> {
+        progress.room().await?;
+        let item = self.logs.next().await;
+        self.item(item, progress);
+        Ok(())
+    }
+
+    /// Whether every log that was begun has ended.
+    pub fn has_printed_all(&self) -> bool {
+        self.logs.is_idle()
     }
 
     fn seen(&mut self, at: usize, seen: Seen, progress: &mut Progress) {

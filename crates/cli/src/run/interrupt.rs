@@ -1,6 +1,6 @@
 //! Ctrl-C: the Jobs of the run are deleted, and we stay until their Pods are gone. Once more: they are ended at once.
 //!
-//! In: the created Jobs, further interrupts. Out: exit code 130. Never: returns while a Pod is there, unless the named timeout passes.
+//! In: the created Jobs, further interrupts. Out: exit code 130. Never: returns while a Pod is there, unless a named timeout passes.
 
 use super::{
     INTERRUPTED,
@@ -11,21 +11,24 @@ use super::{
 use crate::{
     Context,
     failure::Failure,
-    limits::{DELETIONS_AT_ONCE, INTERRUPT_TIMEOUT},
+    limits::{CLEARING_UP_TIMEOUT, DELETIONS_AT_ONCE, INTERRUPT_TIMEOUT, INTERRUPTED_OUTPUT_TIMEOUT},
     verbs::delete::gone,
     watching::{Change, follow, list},
 };
-use futures::{Stream, StreamExt};
+use futures::{Stream, StreamExt, future::join};
 use serde_json::json;
 use std::{
     collections::BTreeSet,
+    convert::Infallible,
+    future::pending,
     pin::{Pin, pin},
 };
+use tokio::time::{sleep, timeout};
 
 pub async fn stop(
     context: &Context,
     jobs: &[Created],
-    follower: Option<Follower>,
+    mut follower: Option<Follower>,
     mut interrupts: Pin<&mut impl Stream<Item = ()>>,
     progress: &mut Progress,
 ) -> u8 {
@@ -33,38 +36,51 @@ pub async fn stop(
         let patience = jobs.iter().filter_map(|job| job.job["spec"]["template"]["spec"]["terminationGracePeriodSeconds"].as_i64()).max();
         let patience = patience.unwrap_or_default();
         progress.state(format!("interrupted: deleting the Job; its Pods have {patience} s to end (Ctrl-C ends them at once)"));
-        let mut follower = follower;
-        let mut removal = pin!(tokio::time::timeout(INTERRUPT_TIMEOUT, remove(context, jobs)));
-        // Containers say their last words while they end.
-        let result = loop {
-            let said = async {
-                let Some(logs) = &mut follower else { return std::future::pending().await };
-                progress.room().await?;
-                let item = logs.next_item().await;
-                logs.item(item, progress);
-                Ok::<(), Failure>(())
-            };
+        // A finalizer of somebody else's, or a server that is silent, must not outlast the user's patience.
+        let at_once = async {
+            interrupts.next().await;
+            let _ = timeout(CLEARING_UP_TIMEOUT, join(end_now(context, jobs), pending::<()>())).await;
+        };
+        let removal = async {
             tokio::select! {
                 biased;
-                result = removal.as_mut() => break result,
-                _ = interrupts.next() => end_now(context, jobs).await,
-                printed = said => {
-                    if printed.is_err() {
-                        // Nobody reads them; the removal goes on.
-                        follower = None;
-                    }
-                }
+                result = remove(context, jobs) => Some(result),
+                () = sleep(INTERRUPT_TIMEOUT) => None,
+                () = at_once => None,
             }
         };
-        match result {
-            Ok(Ok(())) => {}
-            Ok(Err(failure)) => progress.note(&format!("the Job could not be removed: {failure}")),
-            Err(_) => progress.note(&format!("the Job's Pods are still there after {} s", INTERRUPT_TIMEOUT.as_secs())),
+        let removed = tokio::select! {
+            biased;
+            removed = removal => removed,
+            never = print_on(follower.as_mut(), progress) => match never {},
+        };
+        if let Some(follower) = &mut follower
+            && timeout(INTERRUPTED_OUTPUT_TIMEOUT, print_rest(follower, progress)).await.is_err()
+        {
+            progress.note("not all logs were printed");
+        }
+        match removed {
+            Some(Ok(())) => {}
+            Some(Err(failure)) => progress.note(&format!("the Job could not be removed: {failure}")),
+            None => progress.note("the Job or its Pods are still there"),
         }
     }
     progress.finish();
     progress.note("interrupted");
     INTERRUPTED
+}
+
+/// Containers say their last words while they end.
+async fn print_on(follower: Option<&mut Follower>, progress: &mut Progress) -> Infallible {
+    if let Some(follower) = follower {
+        // If nobody reads them, the removal goes on.
+        while follower.print_next(progress).await.is_ok() {}
+    }
+    pending().await
+}
+
+async fn print_rest(follower: &mut Follower, progress: &mut Progress) {
+    while !follower.has_printed_all() && follower.print_next(progress).await.is_ok() {}
 }
 
 async fn remove(context: &Context, jobs: &[Created]) -> Result<(), Failure> {

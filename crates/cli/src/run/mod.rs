@@ -11,6 +11,7 @@ mod outcome;
 mod printer;
 mod progress;
 mod submit;
+mod time_to_live;
 
 use crate::{Context, failure::Failure, limits::INTERRUPTED_OUTPUT_TIMEOUT};
 use futures::{Stream, StreamExt, stream};
@@ -33,8 +34,8 @@ pub struct Request {
     pub file: String,
     /// For objects that name none.
     pub namespace: String,
-    /// Nobody else could have made the namespaces that the manifest names.
-    pub make_namespaces: bool,
+    /// The server lives only as long as this run: nobody else could have made the namespaces that the manifest names.
+    pub is_own_server: bool,
 }
 
 /// Runs the manifest to its end. `interrupts`: when the user wants to stop, and when he wants it at once.
@@ -85,6 +86,7 @@ async fn to_its_end(context: &Context, request: &Request, mut interrupts: Pin<&m
                 _ = interrupts.next() => None,
                 result = follower.drain(progress) => Some(result),
             };
+            time_to_live::give_back(context, request, &jobs, progress).await;
             match drained {
                 None => {
                     follower.report(progress);
@@ -100,7 +102,10 @@ async fn to_its_end(context: &Context, request: &Request, mut interrupts: Pin<&m
             interrupt::stop(context, &jobs, Some(follower), interrupts, progress).await;
             FAILED
         }
-        Some(Err(failure)) => broken(progress, &failure),
+        Some(Err(failure)) => {
+            time_to_live::give_back(context, request, &jobs, progress).await;
+            broken(progress, &failure)
+        }
     }
 }
 

@@ -2,11 +2,11 @@
 //!
 //! In: a request. Out: the created Jobs, or a refusal with the fields that are wrong. Never: takes over a Job that was there before.
 
-use super::{FAILED, REFUSED, Request, progress::Progress};
+use super::{FAILED, REFUSED, Request, progress::Progress, time_to_live};
 use crate::{
     Context,
     failure::Failure,
-    limits::INTERRUPTED_CREATION_TIMEOUT,
+    limits::{CLEARING_UP_TIMEOUT, INTERRUPTED_CREATION_TIMEOUT},
     manifest,
     options::Scope,
     resources::{Resource, Resources},
@@ -34,6 +34,8 @@ pub struct Created {
     pub warnings: String,
     /// As it was answered.
     pub job: Value,
+    /// In seconds, where it was lengthened.
+    pub own_time_to_live: Option<u64>,
 }
 
 impl Created {
@@ -108,7 +110,7 @@ async fn prepare(context: &Context, request: &Request, progress: &Progress) -> R
         return Err(Failure::usage(format!("{}: there is no Job in the manifest{found}; run needs at least one", request.file)).into());
     }
     let resources = Resources::discover(&context.server).await?;
-    if request.make_namespaces {
+    if request.is_own_server {
         make_namespaces(context, request, &objects).await?;
     }
     let (wanted, others): (Vec<Value>, Vec<Value>) = objects.into_iter().partition(is_job);
@@ -158,6 +160,7 @@ async fn create(
     let namespace = job["metadata"]["namespace"].as_str().filter(|n| !n.is_empty()).unwrap_or(default_namespace).to_string();
     job["metadata"]["namespace"] = json!(namespace);
     without_version(&mut job);
+    let own_time_to_live = time_to_live::lengthen(&mut job);
     let path = with_query(&resource.collection(Some(&namespace)), &[("fieldManager", "piecework-run"), ("fieldValidation", "Strict")]);
     let stored = context.server.post(&path, &job).await.map_err(|failure| {
         let exists = failure.code() == 409;
@@ -180,6 +183,7 @@ async fn create(
         pods: with_query(&pods.collection(Some(&namespace)), &[("labelSelector", &selector)]),
         object,
         job: stored,
+        own_time_to_live,
     });
     Ok(())
 }
@@ -187,10 +191,11 @@ async fn create(
 /// Deletes the Jobs of a manifest that was refused half-way.
 pub async fn withdraw(context: &Context, jobs: &[Created]) {
     for created in jobs {
-        if let Err(failure) = delete(context, created).await
-            && !failure.is_not_found()
-        {
-            context.terminal.error(&format!("{} could not be deleted: {failure}", created.object.title()));
+        let stays = |why: &str| context.terminal.error(&format!("{} could not be deleted: {why}", created.object.title()));
+        match tokio::time::timeout(CLEARING_UP_TIMEOUT, delete(context, created)).await {
+            Ok(Err(failure)) if !failure.is_not_found() => stays(&failure.to_string()),
+            Ok(_) => {}
+            Err(_) => return stays("the server does not answer"),
         }
     }
 }

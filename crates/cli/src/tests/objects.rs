@@ -40,6 +40,33 @@ async fn apply_keeps_what_others_added() {
 }
 
 #[tokio::test]
+async fn apply_loses_nothing_in_silence() {
+    let house = House::new().await;
+    let apply = async |metadata: &str| {
+        let path = house.manifest("c.yaml", &format!("apiVersion: v1\nkind: ConfigMap\nmetadata: {{name: c, {metadata}}}\n"));
+        house.run(&format!("apply -f {path}")).await.err
+    };
+    assert!(apply("annotations: [a]").await.contains("metadata.annotations must be a map"));
+    assert_eq!(apply("annotations: null").await, "");
+    let read = house.ok("get configmap c -o jsonpath={.metadata.resourceVersion}").await;
+    let change = async |patch: Value| house.server.merge_patch("/api/v1/namespaces/default/configmaps/c", &patch).await.unwrap();
+    change(json!({"metadata": {"labels": {"a": "theirs"}}})).await;
+    assert!(apply(&format!("resourceVersion: '{read}', labels: {{a: old}}")).await.contains("(Conflict)"));
+    change(json!({"metadata": {"annotations": {crate::three_way::LAST_APPLIED: "[]"}}})).await;
+    assert!(apply("labels: {}").await.contains("is no JSON object"));
+}
+
+#[tokio::test]
+async fn the_description_of_an_applied_secret_has_no_values() {
+    let house = House::new().await;
+    let path =
+        house.manifest("s.yaml", "apiVersion: v1\nkind: Secret\nmetadata: {name: s, annotations: {a: told}}\ndata: {key: c2VjcmV0}\n");
+    house.ok(&format!("apply -f {path}")).await;
+    let text = house.ok("describe secret s").await;
+    assert!(text.contains("a: told") && text.contains("6 bytes") && !text.contains("c2VjcmV0"), "{text}");
+}
+
+#[tokio::test]
 async fn refusals_name_the_reason_and_the_rest_goes_on() {
     let house = House::new().await;
     let path = house.manifest(
@@ -87,6 +114,7 @@ async fn get_in_every_form() {
     for (line, expected) in [
         ("get job none", "Error from server (NotFound): jobs.batch \"none\" not found\n"),
         ("get nonsense", "error: the server doesn't have a resource type \"nonsense\"\n"),
+        ("get job pi --field-selector status.successful=1", "error: selectors and names cannot be combined\n"),
         ("get job pi -A", "error: a resource cannot be retrieved by name across all namespaces\n"),
         ("get jobs -o jsonpath={.a", "error: jsonpath \"{.a\": an action is not closed at character 4\n"),
         ("get jobs -o fancy", "error: unknown output format \"fancy\": use json, yaml, name, wide or jsonpath=TEMPLATE\n"),

@@ -2,6 +2,7 @@
 
 use super::{Done, House, LONG, long_line};
 use crate::{
+    limits::{CLEARING_UP_TIMEOUT, INTERRUPT_TIMEOUT},
     run::{Request, run_in},
     watching::{Change, follow},
 };
@@ -10,7 +11,7 @@ use serde_json::{Value, json};
 use std::{future::pending, pin::pin};
 
 async fn run(house: &House, file: String, interrupted: impl Future<Output = ()>) -> Done {
-    let request = Request { file, namespace: "default".into(), make_namespaces: false };
+    let request = Request { file, namespace: "default".into(), is_own_server: false };
     let code = run_in(&house.context, request, once(interrupted)).await;
     Done { code, out: house.out.take(), err: house.err.take() }
 }
@@ -58,6 +59,18 @@ async fn a_job_that_completes() {
         "{}",
         done.err
     );
+}
+
+#[tokio::test]
+async fn a_job_lives_until_it_is_printed() {
+    let house = House::new().await;
+    let manifest = include_str!("../../../../examples/pi.yaml").replacen("\nspec:\n", "\nspec:\n  ttlSecondsAfterFinished: 0\n", 1);
+    let controller = async {
+        assert_eq!(job(&house).await["spec"]["ttlSecondsAfterFinished"], 3600);
+        house.set_job("pi", House::completed()).await;
+    };
+    let (done, ()) = tokio::join!(run(&house, house.manifest("short.yaml", &manifest), pending()), controller);
+    assert_eq!((done.code, &job(&house).await["spec"]["ttlSecondsAfterFinished"]), (0, &json!(0)), "{done:?}");
 }
 
 #[tokio::test]
@@ -150,7 +163,7 @@ async fn what_keeps_pods_from_being_created_is_told_once() {
         told
     };
     let manifest = include_str!("../../../../examples/pi.yaml").replacen("name: pi\n", "name: pi\n  namespace: etl\n", 1);
-    let request = Request { file: house.manifest("etl.yaml", &manifest), namespace: "default".into(), make_namespaces: true };
+    let request = Request { file: house.manifest("etl.yaml", &manifest), namespace: "default".into(), is_own_server: true };
     let (code, told) = tokio::join!(run_in(&house.context, request, futures::stream::pending()), controller);
     let told = told + &house.err.take();
     assert_eq!((code, told.matches("job.batch/pi cannot create a Pod yet: Error creating: no such account\n").count()), (1, 1), "{told}");
@@ -230,6 +243,18 @@ async fn an_interrupt_deletes_the_job_and_waits_for_its_pods() {
     assert_eq!(done.code, 130, "{done:?}");
     assert_eq!(house.ok("get jobs,pods -o name").await, "");
     assert!(done.err.ends_with("interrupted\n"), "{}", done.err);
+}
+
+#[tokio::test]
+async fn a_second_interrupt_does_not_wait_long_for_a_job_that_stays() {
+    let house = House::new().await;
+    // No garbage collector runs here.
+    let twice = once(job(&house)).map(drop).chain(once(async { tokio::time::pause() }));
+    let request = Request { file: house.pi(), namespace: "default".into(), is_own_server: false };
+    let begun = tokio::time::Instant::now();
+    assert_eq!(run_in(&house.context, request, twice).await, 130);
+    // The clock is paused: this tells which of the limits has ended the wait.
+    assert!((CLEARING_UP_TIMEOUT..INTERRUPT_TIMEOUT).contains(&begun.elapsed()), "{:?}", begun.elapsed());
 }
 
 #[tokio::test]

@@ -111,6 +111,8 @@ async fn logs_of_a_pod_and_of_a_job() {
     house.set_pod("pi-2", "Running", json!({"running": {"startedAt": "2026-01-01T00:00:00Z"}})).await;
     let done = house.run("logs job/pi").await;
     assert_eq!((done.out.lines().next(), done.err.as_str()), (Some("first line of pi-2"), "Found 2 pods, using pod/pi-2\n"));
+    house.make_pod(&job, super::LONG).await;
+    assert!(house.ok("logs long --prefix").await == format!("[pod/long/pi] {}", super::long_line()), "a long line stays whole");
     let done = house.run("logs none").await;
     assert_eq!((done.code, done.err.as_str()), (1, "Error from server (NotFound): pods \"none\" not found\n"));
 }

@@ -89,7 +89,9 @@ pub async fn apply_one(
     if resource.namespaced {
         wanted["metadata"]["namespace"] = serde_json::json!(namespace);
     }
-    add_last_applied(&mut wanted);
+    add_last_applied(&mut wanted)?;
+    // A manifest that was read from the server is a change of just that version.
+    let edited = wanted["metadata"]["resourceVersion"].as_str().filter(|version| !version.is_empty()).map(Value::from);
     let query = [("fieldManager", MANAGER), ("fieldValidation", validation), ("dryRun", dry_run)];
     let path = resource.object(&namespace, &name);
     for attempt in 1.. {
@@ -112,14 +114,14 @@ pub async fn apply_one(
             return Ok((resource, Outcome::Unchanged, live));
         }
         // Lists are replaced as a whole: only on top of the very object that was read.
-        change["metadata"]["resourceVersion"] = live["metadata"]["resourceVersion"].clone();
+        change["metadata"]["resourceVersion"] = edited.as_ref().unwrap_or(&live["metadata"]["resourceVersion"]).clone();
         match context.server.merge_patch(&with_query(&path, &query), &change).await {
             Ok(stored) => {
                 let same = stored["metadata"]["resourceVersion"] == live["metadata"]["resourceVersion"];
                 let outcome = if same && dry_run.is_empty() { Outcome::Unchanged } else { Outcome::Configured };
                 return Ok((resource, outcome, stored));
             }
-            Err(failure) if failure.code() == 409 && attempt < APPLY_ATTEMPTS => {}
+            Err(failure) if failure.code() == 409 && attempt < APPLY_ATTEMPTS && edited.is_none() => {}
             Err(failure) => return Err(failure),
         }
     }
@@ -127,12 +129,14 @@ pub async fn apply_one(
 }
 
 /// Puts into the manifest what the next `apply` compares with: the manifest itself.
-fn add_last_applied(wanted: &mut Value) {
+fn add_last_applied(wanted: &mut Value) -> Result<(), Failure> {
     let text = last_applied_text(wanted);
-    if !wanted["metadata"]["annotations"].is_object() {
-        wanted["metadata"]["annotations"] = serde_json::json!({});
+    let metadata = &mut wanted["metadata"];
+    if !(metadata["annotations"].is_object() || metadata["annotations"].is_null()) {
+        return Err(Failure::usage(format!("{}: metadata.annotations must be a map of `name: value`", metadata["name"])));
     }
-    wanted["metadata"]["annotations"][LAST_APPLIED] = serde_json::json!(text);
+    metadata["annotations"][LAST_APPLIED] = serde_json::json!(text);
+    Ok(())
 }
 
 /// The manifest that was applied last; nothing for an object that was made in another way.
@@ -145,7 +149,8 @@ fn last_applied(context: &Context, resource: &Resource, name: &str, live: &Value
         return Ok(serde_json::json!({}));
     };
     serde_json::from_str(text)
-        .map_err(|e| Failure::usage(format!("{}/{name}: the annotation {LAST_APPLIED} is not JSON: {e}", resource.full_singular())))
+        .map(Value::Object)
+        .map_err(|e| Failure::usage(format!("{}/{name}: the annotation {LAST_APPLIED} is no JSON object: {e}", resource.full_singular())))
 }
 
 /// What `get -o yaml` has written is created as something new, as kubectl does.
@@ -162,7 +167,7 @@ fn is_reason(failure: &Failure, reason: &str) -> bool {
 /// A manifest without what only the server may say, so that re-applying `get -o yaml` output is no conflict with itself.
 fn comparable(mut object: Value) -> Value {
     if let Some(metadata) = object["metadata"].as_object_mut() {
-        for field in ["creationTimestamp", "generation", "managedFields", "selfLink"] {
+        for field in ["creationTimestamp", "generation", "managedFields", "resourceVersion", "selfLink"] {
             metadata.remove(field);
         }
     }

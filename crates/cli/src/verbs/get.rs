@@ -6,7 +6,7 @@ use super::select::namespace;
 use crate::{
     Context,
     failure::Failure,
-    limits::{LIST_PAGE, RECONNECT_PAUSE},
+    limits::{LIST_PAGE, RECONNECT_PAUSE, WATCH_SILENCE},
     options::GetOptions,
     output::{
         Format, json,
@@ -43,7 +43,7 @@ pub async fn get(context: &Context, options: GetOptions) -> Result<(), Failure> 
             if options.all_namespaces && resource.namespaced && !target.names.is_empty() {
                 return Err(Failure::usage("a resource cannot be retrieved by name across all namespaces"));
             }
-            if !target.names.is_empty() && options.selector.is_some() {
+            if !target.names.is_empty() && (options.selector.is_some() || options.field_selector.is_some()) {
                 return Err(Failure::usage("selectors and names cannot be combined"));
             }
             wanted.push(Wanted { resource, names: target.names.clone() });
@@ -78,6 +78,17 @@ fn watched(context: &Context, options: &GetOptions, Wanted { resource, names }: 
 
 fn tolerated(options: &GetOptions, failure: &Failure) -> bool {
     options.ignore_not_found && failure.is_not_found()
+}
+
+/// A type that the user may not list does not hide the others.
+fn unless_forbidden<T>(listed: Result<T, Failure>, failures: &mut Vec<Failure>) -> Result<Option<T>, Failure> {
+    match listed {
+        Err(failure) if failure.code() == 403 => {
+            failures.push(failure);
+            Ok(None)
+        }
+        listed => listed.map(Some),
+    }
 }
 
 async fn tables(context: &Context, options: &GetOptions, wanted: &[Wanted<'_>], wide: bool) -> Result<(), Failure> {
@@ -149,7 +160,8 @@ async fn answers(
     let path = collection(context, options, resource);
     let mut next = String::new();
     loop {
-        let answer = context.server.get_as(&with_query(&path, &[("limit", &LIST_PAGE.to_string()), ("continue", &next)]), TABLE).await?;
+        let page = with_query(&path, &[("limit", &LIST_PAGE.to_string()), ("continue", &next)]);
+        let Some(answer) = unless_forbidden(context.server.get_as(&page, TABLE).await, failures)? else { return Ok(answers) };
         next = answer["metadata"]["continue"].as_str().unwrap_or_default().to_string();
         answers.push(answer);
         if next.is_empty() {
@@ -193,7 +205,8 @@ async fn watch(
         let path = with_query(path, &[("watch", "true"), ("allowWatchBookmarks", "true"), ("resourceVersion", &version)]);
         let mut events = context.server.watch(&path, accept).await?;
         let mut fruitful = false;
-        while let Some(event) = events.next().await {
+        // Silence is taken for the end: a server whose machine is gone closes nothing.
+        while let Ok(Some(event)) = tokio::time::timeout(WATCH_SILENCE, events.next()).await {
             fruitful = true;
             let event = event?;
             let is_change = !matches!(event, Event::Bookmark(_));
@@ -219,7 +232,8 @@ async fn objects(context: &Context, options: &GetOptions, wanted: &[Wanted<'_>],
     let mut version = String::new();
     for Wanted { resource, names } in wanted {
         if names.is_empty() {
-            let (items, at) = watching::list(&context.server, &collection(context, options, resource)).await?;
+            let listed = watching::list(&context.server, &collection(context, options, resource)).await;
+            let Some((items, at)) = unless_forbidden(listed, &mut failures)? else { continue };
             version = at;
             found.extend(items.into_iter().map(|item| (*resource, watching::typed(item, &resource.api_version(), &resource.kind))));
             continue;

@@ -15,7 +15,7 @@ use crate::{
 use futures::{AsyncBufRead, AsyncBufReadExt, AsyncReadExt, StreamExt, TryStreamExt, stream};
 use piecework_client::path::escape;
 use serde_json::Value;
-use std::pin::pin;
+use std::{cell::Cell, pin::pin};
 
 /// The annotation that names the container people mean.
 const DEFAULT_CONTAINER: &str = "kubectl.kubernetes.io/default-container";
@@ -40,19 +40,28 @@ pub async fn logs(context: &Context, options: LogsOptions) -> Result<(), Failure
     if streams.len() > MAX_LOG_STREAMS && options.follow {
         return Err(Failure::usage(format!("{} logs to follow at once are more than {MAX_LOG_STREAMS}: select fewer Pods", streams.len())));
     }
+    let with_prefix = options.prefix || options.all_pods;
     if let [(_, path)] = &streams[..]
-        && !options.prefix
+        && !with_prefix
     {
         return copy(context, path).await;
     }
     let at_once = if options.follow { streams.len().max(1) } else { 1 };
-    let with_prefix = options.prefix || (options.follow && options.selector.is_some());
-    stream::iter(streams.into_iter().map(Ok))
-        .try_for_each_concurrent(at_once, async |(prefix, path)| {
+    // The log whose last printed line goes on. It stays whole, unless another one has something to say meanwhile.
+    let unended = Cell::new(None);
+    stream::iter(streams.into_iter().enumerate().map(Ok))
+        .try_for_each_concurrent(at_once, async |(number, (prefix, path))| {
             let prefix = if with_prefix { prefix } else { String::new() };
             let mut lines = Lines::open(&context.server, &path).await?;
             while let Some(line) = lines.next().await? {
-                context.terminal.write(&[prefix.as_bytes(), &line, b"\n"].concat())?;
+                let goes_on = line.len() == MAX_LOG_LINE_BYTES;
+                let (break_off, prefix) = match unended.replace(goes_on.then_some(number)) {
+                    Some(before) if before == number => ("", ""),
+                    Some(_) => ("\n", prefix.as_str()),
+                    None => ("", prefix.as_str()),
+                };
+                let end = if goes_on { "" } else { "\n" };
+                context.terminal.write(&[break_off.as_bytes(), prefix.as_bytes(), &line, end.as_bytes()].concat())?;
             }
             Ok(())
         })
