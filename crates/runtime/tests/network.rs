@@ -128,6 +128,36 @@ async fn a_network_namespace_serves_again_if_nobody_used_it() {
 }
 
 #[tokio::test]
+async fn what_a_pod_wrote_last_arrives_until_another_has_its_address() {
+    needs_root!();
+    const BYTES: usize = 20_000;
+    let node = Node::new("last");
+    // With room for one Pod.
+    let (range, services) = ("10.251.7.0/30".parse().unwrap(), "10.96.0.0/12".parse().unwrap());
+    node.runtime.choose_network(Some(range), 0, services, &[]).await.unwrap();
+    let gateway = node.runtime.pod_network(services).await.unwrap().unwrap().gateway;
+    let socket = tokio::net::TcpSocket::new_v4().unwrap();
+    // So the most stays with the sender.
+    socket.set_recv_buffer_size(1).unwrap();
+    socket.bind((gateway, 0).into()).unwrap();
+    let listener = socket.listen(2).unwrap();
+    let port = listener.local_addr().unwrap().port();
+    node.sandbox("a", true).await;
+    let before = fs::File::open(node.root.join("runtime/live/sandboxes/a/namespace-net")).unwrap();
+    let outer = Directories::new(fs::canonicalize(node.root.join("runtime")).unwrap()).veth_of_namespace(before.metadata().unwrap().ino());
+    node.shell("a", "sender", &format!("nc {gateway} {port} -e dd if=/dev/zero bs={BYTES} count=1 status=none")).await;
+    node.runtime.remove_sandbox("a").await.unwrap();
+    // Without an address, and when the other one has been cleared away.
+    node.sandbox("a", false).await;
+    let mut arrived = Vec::new();
+    listener.accept().await.unwrap().0.read_to_end(&mut arrived).await.unwrap();
+    assert_eq!(arrived.len(), BYTES);
+    node.sandbox("b", true).await;
+    assert!(!Path::new("/sys/class/net").join(outer).exists(), "two have one address");
+    node.finish(&["a", "b"]).await;
+}
+
+#[tokio::test]
 async fn a_pod_keeps_its_network_when_another_agent_takes_over() {
     needs_root!();
     let node = Node::new("takeover");

@@ -198,7 +198,13 @@ pub fn tear_down(machine: Machine<'_>, id: &str, directory: &Path, address: Opti
 
 /// Lets go of namespaces and address and deletes the directory. `spare`: its network namespace, if another Pod may get it.
 pub fn discard(machine: Machine<'_>, directory: &Path, address: Option<Ipv4Addr>, spare: Option<Spare>) -> Result<(), Error> {
-    Pins::all(directory).release()?;
+    let pins = Pins::all(directory);
+    if let Some(address) = address.filter(|_| spare.is_none())
+        && let Some(namespace) = pins.network_number()
+    {
+        machine.network.leave_behind(address, namespace);
+    }
+    pins.release()?;
     shared_memory::release(directory)?;
     live::forget(machine.intents, directory, |root, secluded| machine.roots.give_back(root, secluded))?;
     let record = directory.join(records::SANDBOX);

@@ -168,16 +168,38 @@ impl Network {
     pub fn move_out(&self, spare: Spare, address: Ipv4Addr) {
         let untouched = pod_side::within(&spare.namespace, || {
             let mut netlink = Netlink::open_here()?;
-            let inner = own_interface(&mut netlink)?;
-            // First: from now on nobody gets an answer from it, so that what it has sent stays as it is.
-            netlink.delete_address(inner, address, HOST_PREFIX)?;
             let read = |name: &str| fs::read_to_string(format!("/proc/thread-self/net/{name}"));
+            // The kernel may still be sending what the Pod wrote last.
+            if !spares::is_silent(&read("dev")?) {
+                return Ok(false);
+            }
+            let inner = own_interface(&mut netlink)?;
+            // From now on nobody gets an answer from it, so that what it has sent stays as it is.
+            netlink.delete_address(inner, address, HOST_PREFIX)?;
             Ok(spares::is_untouched(&read("dev")?, &read("protocols")?))
         });
-        match untouched {
-            Ok(true) => self.spares.keep(spare),
-            Ok(false) => {}
-            Err(error) => tracing::debug!(%address, %error, "a network namespace does not serve again"),
+        let untouched = untouched.inspect_err(|error| tracing::debug!(%address, %error, "a network namespace does not serve again"));
+        if untouched.unwrap_or(false) {
+            self.spares.keep(spare);
+        } else if let Ok(file) = spare.namespace.metadata() {
+            self.leave_behind(address, file.ino());
+        }
+    }
+
+    /// Notes that the network namespace of this number keeps the address. A connection that is not closed yet holds it for minutes. Call
+    /// it while something else holds it: afterwards the number may be another one's.
+    pub fn leave_behind(&self, address: Ipv4Addr, namespace: u64) {
+        let outer = self.directories.veth_of_namespace(namespace);
+        if let Ok(Some(index)) = Netlink::open().and_then(|mut netlink| netlink.index(&outer)) {
+            self.state().left_behind.insert(address, index);
+        }
+    }
+
+    /// Before another Pod gets the address: two would answer for it.
+    pub(super) fn take_back(&self, address: Ipv4Addr) {
+        let Some(index) = self.state().left_behind.remove(&address) else { return };
+        if let Err(error) = Netlink::open().and_then(|mut netlink| netlink.delete_numbered(index)) {
+            tracing::warn!(%address, %error, "the last Pod of this address may still answer for it");
         }
     }
 }

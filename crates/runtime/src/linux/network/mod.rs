@@ -14,7 +14,7 @@ mod spares;
 mod subnet;
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     fs, io,
     net::Ipv4Addr,
     sync::{Arc, Mutex},
@@ -61,6 +61,8 @@ struct State {
     bridge: Option<u32>,
     used: BTreeSet<Ipv4Addr>,
     last: Option<Ipv4Addr>,
+    /// Free addresses that the namespace of their last Pod may still have, with the number of its interface at the bridge.
+    left_behind: BTreeMap<Ipv4Addr, u32>,
     /// Not for Pods.
     kept_free: Option<AddressRange>,
 }
@@ -105,6 +107,8 @@ impl Network {
         };
         state.used.insert(address);
         state.last = Some(address);
+        drop(state);
+        self.take_back(address);
         Ok(address)
     }
 

@@ -199,7 +199,16 @@ impl Netlink {
 
     /// Removes an interface (and the other end of a pair); fine if it does not exist.
     pub fn delete(&mut self, name: &str) -> io::Result<()> {
-        match self.exchange(Request::new(libc::RTM_DELLINK, 0).link(0, false).name(name)) {
+        self.delete_as(Request::new(libc::RTM_DELLINK, 0).link(0, false).name(name))
+    }
+
+    /// The same by its number, which the kernel does not give again.
+    pub fn delete_numbered(&mut self, index: u32) -> io::Result<()> {
+        self.delete_as(Request::new(libc::RTM_DELLINK, 0).link(index, false))
+    }
+
+    fn delete_as(&mut self, request: Request) -> io::Result<()> {
+        match self.exchange(request) {
             Err(error) if error.raw_os_error() == Some(libc::ENODEV) => Ok(()),
             result => result.map(|_| ()),
         }

@@ -122,12 +122,16 @@ fn is_harmless(sandbox: &SandboxSpec, container: &ContainerSpec) -> bool {
 /// Whether nothing was ever sent in a network namespace, and no socket is open in it but the caller's one for netlink. (Closing that would
 /// not do: a child that is being started may have a copy.) `devices`, `protocols`: its `/proc/net/dev` and `/proc/net/protocols`.
 pub fn is_untouched(devices: &str, protocols: &str) -> bool {
-    // Below two lines of headings: a name, eight numbers of what came in, eight of what went out or should have.
-    let is_silent =
-        |line: &str| line.split_once(':').is_some_and(|(_, counts)| counts.split_whitespace().skip(8).all(|count| count == "0"));
     // Below one line of headings: a name, the size of a socket, how many there are.
     let is_unused = |line: &str| line.split_whitespace().nth(2) == Some(if line.starts_with("NETLINK ") { "1" } else { "0" });
-    devices.lines().skip(2).all(is_silent) && protocols.lines().skip(1).all(is_unused)
+    is_silent(devices) && protocols.lines().skip(1).all(is_unused)
+}
+
+/// The first half of that.
+pub fn is_silent(devices: &str) -> bool {
+    // Below two lines of headings: a name, eight numbers of what came in, eight of what went out or should have.
+    let sent_nothing = |counts: &str| counts.split_whitespace().skip(8).all(|count| count == "0");
+    devices.lines().skip(2).all(|line| line.split_once(':').is_some_and(|(_, counts)| sent_nothing(counts)))
 }
 
 #[cfg(test)]
