@@ -408,7 +408,7 @@ fn a_clock_that_is_set_back_does_not_undo_a_deadline() {
 fn an_evicted_pod_gives_up_its_room_before_its_status_is_written() {
     let mut pod = pod("Never", &["a"], json!({}));
     // (how it was when it was asked to leave, the reason of its end)
-    for (before, reason) in [(running("a", 0, 0), Some("Evicted")), (exited("a", 0, 0, 0, 1), None)] {
+    for (before, reason) in [(running("a", 0, 0), Some("Evicted")), (exited("a", 0, 0, 0, 1), None), (exited("a", 0, 42, 0, 1), None)] {
         pod.status = None;
         let mut known = observed(vec![before]);
         for observation in super::outcome::on_eviction(&pod, &known, Evicted { message: "m".into(), by_pressure: true }) {

@@ -110,10 +110,10 @@ pub fn ending(pod: &Pod, observed: &Observed, now: Timestamp) -> Option<Ending> 
     }
 }
 
-/// What follows when the node asks the Pod to leave. One that has done its work keeps its result, and only gives up its room.
+/// What follows when the node asks the Pod to leave. One that has its result keeps it, and only gives up its room.
 pub fn on_eviction(pod: &Pod, observed: &Observed, evicted: Evicted) -> Vec<Observation> {
-    let is_done =
-        evicted.by_pressure && pod.spec.as_ref().and_then(|pod_spec| natural_ending(pod_spec, observed)).is_some_and(|end| end.succeeded);
+    let has_result = observed.cut_short || pod.spec.as_ref().and_then(|pod_spec| natural_ending(pod_spec, observed)).is_some();
+    let is_done = evicted.by_pressure && has_result;
     let unwanted = Observation::Volumes(Volumes::Unwanted);
     if is_done { vec![unwanted] } else { vec![unwanted, Observation::Evicted(evicted)] }
 }
