@@ -81,7 +81,7 @@ async fn assign(state: &State, kind: &Kind, namespace: &str, name: &str, node: &
         if dry_run {
             return Ok(());
         }
-        let value = keys::encode(&pod);
+        let value = if adds { keys::encode_within_limit(&pod, current.value.len())? } else { keys::encode(&pod) };
         let op = Op::Put { key: key.as_str().into(), expect: Expect::Revision(current.mod_revision), value: value.clone() };
         let announced = state.decoded.announce(kind, &value, pod);
         match state.store.commit(Transaction { ops: vec![op], relaxed: false }).await {

@@ -177,10 +177,6 @@ pub(crate) async fn write(
         admission::allocate(&review, &mut new).await?;
         warnings.extend(admission::check(&review, &new).await?);
         admission::certificates::check_part(&review, write.part, &new).await?;
-        if write.dry_run {
-            keys::set_revision(&mut new, current.mod_revision);
-            return Ok((Decoded::unstored(new), warnings));
-        }
         let expect = Expect::Revision(current.mod_revision);
         let gone = deletion::complete(write.kind, &new);
         let value = if gone { None } else { Some(keys::encode_within_limit(&new, current.value.len())?) };
@@ -194,6 +190,10 @@ pub(crate) async fn write(
         let after = Some(&new).filter(|_| !gone);
         let change = quota::Change { kind: write.kind, namespace: write.namespace, asked: write.name, old: Some(old), new: after };
         let charge = quota::charge(state, change).await?;
+        if write.dry_run {
+            keys::set_revision(&mut new, current.mod_revision);
+            return Ok((Decoded::unstored(new), warnings));
+        }
         let ops = std::iter::once(op).chain(turn.iter().map(|turn| turn.op.clone())).collect();
         let written = match &value {
             Some(value) => Written::Put(state.decoded.announce(write.kind, value, new)),

@@ -12,6 +12,9 @@ use crate::{
     meta, names,
     status::FieldError,
 };
+
+/// Addresses of one Node. No network with one of them can be given to Pods, so with thousands a node could keep all others out.
+pub const MAX_NODE_ADDRESSES: usize = 1024;
 use piecework_json::{Value, json};
 use std::{collections::BTreeSet, net::IpAddr};
 
@@ -49,6 +52,9 @@ pub fn node(node: &Value, old: Option<&Value>, errors: &mut Vec<FieldError>) {
         }
     }
     let addresses = list(&node["status"], "addresses");
+    if addresses.len() > MAX_NODE_ADDRESSES.max(old.map_or(0, |old| list(&old["status"], "addresses").len())) {
+        errors.push(FieldError::too_many("status.addresses", addresses.len(), MAX_NODE_ADDRESSES));
+    }
     for (index, address) in repeated(addresses).filter(|_| old.is_some()) {
         let shown = [("Type", address["type"].to_string()), ("Address", address["address"].to_string())];
         errors.push(FieldError::duplicate(format!("status.addresses[{index}]"), "").showing(&shown));

@@ -47,8 +47,10 @@ pub(crate) async fn charge<'s>(state: &'s State, change: Change<'_>) -> Outcome<
     };
     let found = quotas(state, namespace).await?;
     let refused = |why: String| Status::forbidden(change.kind, change.asked, &why);
-    if let (None, Some(new)) = (change.old, change.new) {
-        found.iter().try_for_each(|quota| quota::stated(&quota.object, change.kind, new)).map_err(refused)?;
+    if let Some(new) = change.new {
+        // A deadline that is added brings a Pod into another scope.
+        let mut entered = found.iter().filter(|quota| change.old.is_none_or(|old| !quota::counts(&quota.object, change.kind, old)));
+        entered.try_for_each(|quota| quota::stated(&quota.object, change.kind, new)).map_err(refused)?;
     }
     if !found.iter().any(|quota| concerns(quota)) {
         return Ok(Charge::default());

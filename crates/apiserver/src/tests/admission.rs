@@ -198,3 +198,17 @@ async fn a_quota_stays_valid_with_a_claim_of_no_whole_bytes() {
     server.post("/api/v1/namespaces/default/persistentvolumeclaims", &json!({"metadata": {"name": "c"}, "spec": spec})).await.expect(201);
     server.merge(&format!("{QUOTAS}/q"), &json!({"spec": {"hard": {name: "20Gi"}}})).await.expect(200);
 }
+
+#[tokio::test]
+async fn a_pod_that_comes_into_a_scope_says_what_its_quota_asks() {
+    let server = server().await;
+    server
+        .post(QUOTAS, &json!({"metadata": {"name": "q"}, "spec": {"hard": {"limits.cpu": "4"}, "scopes": ["Terminating"]}}))
+        .await
+        .expect(201);
+    server.post(PODS, &pod("p")).await.expect(201);
+    for query in ["?dryRun=All", ""] {
+        let refused = server.merge(&format!("{PODS}/p{query}"), &json!({"spec": {"activeDeadlineSeconds": 1000}})).await;
+        assert!(refused.code == 403 && refused.text.contains("must specify"), "{query}: {}", refused.text);
+    }
+}
