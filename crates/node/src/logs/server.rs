@@ -3,7 +3,7 @@
 //! In: requests of the API server, which presents a certificate of the cluster's CA (the TLS configuration demands it).
 //! Out: logs as plain text. Never: a request without a client certificate.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, VecDeque};
 use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::path::Path as FilePath;
@@ -22,10 +22,9 @@ use hyper_util::service::TowerToHyperService;
 use k8s_openapi::api::core::v1::Pod;
 use nix::sys::socket::{setsockopt, sockopt};
 use piecework_client::informer::{Cache, object_key};
-use piecework_runtime::forwarding::AddressRange;
 use tokio::io;
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::{mpsc, watch};
+use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinSet;
 use tokio_rustls::TlsAcceptor;
 use tokio_stream::wrappers::ReceiverStream;
@@ -35,8 +34,7 @@ use super::options::Query;
 use super::stream::send_log;
 use super::which::{self, NoLog};
 use crate::accept;
-use crate::limits::{LOG_CHUNKS_QUEUED, LOG_END_PATIENCE, TLS_HANDSHAKE, TLS_HANDSHAKES, TLS_HANDSHAKES_OF_A_PEER};
-use crate::network::places::Places;
+use crate::limits::{LOG_CHUNKS_QUEUED, LOG_END_PATIENCE, TLS_HANDSHAKE, TLS_HANDSHAKES};
 use crate::resolve::container::container_id;
 use crate::shell::{context::Context, follow};
 use crate::streams;
@@ -96,23 +94,32 @@ pub fn router(logs: Logs) -> Router {
 pub async fn serve(listener: TcpListener, tls: rustls::ServerConfig, router: Router) -> Infallible {
     let acceptor = TlsAcceptor::from(Arc::new(tls));
     let mut connections = JoinSet::new();
-    // Any Pod can connect.
-    let mut handshakes = Places::new(TLS_HANDSHAKES, TLS_HANDSHAKES_OF_A_PEER, AddressRange::EVERYTHING);
+    // Any Pod can connect, also under the API server's address. So the oldest gives way: to refuse the newest would lock that one out.
+    let mut handshakes: VecDeque<oneshot::Sender<()>> = VecDeque::new();
     loop {
         tokio::select! {
             biased;
             Some(_) = connections.join_next() => {}
             (socket, peer) = accept::next(&listener, "a connection of the API server") => {
-                let Some(place) = handshakes.take(peer.ip().to_canonical()) else { continue };
+                handshakes.retain(|place| !place.is_closed());
+                if handshakes.len() >= TLS_HANDSHAKES {
+                    handshakes.pop_front();
+                }
+                let (place, taken) = oneshot::channel();
+                handshakes.push_back(place);
                 prepare(&socket);
                 let (acceptor, router) = (acceptor.clone(), router.clone());
                 connections.spawn(async move {
-                    let socket = match tokio::time::timeout(TLS_HANDSHAKE, acceptor.accept(socket)).await {
+                    let accepted = tokio::select! {
+                        biased;
+                        accepted = tokio::time::timeout(TLS_HANDSHAKE, acceptor.accept(socket)) => accepted,
+                        _ = taken => return tracing::debug!(%peer, "TLS handshake gave way to newer ones"),
+                    };
+                    let socket = match accepted {
                         Ok(Ok(socket)) => socket,
                         Ok(Err(error)) => return tracing::debug!(%peer, %error, "TLS handshake refused"),
                         Err(_) => return tracing::debug!(%peer, "TLS handshake took too long"),
                     };
-                    drop(place);
                     let service = TowerToHyperService::new(router);
                     let builder = auto::Builder::new(TokioExecutor::new());
                     if let Err(error) = builder.serve_connection_with_upgrades(TokioIo::new(socket), service).await {

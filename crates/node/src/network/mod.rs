@@ -9,7 +9,7 @@ pub mod elsewhere;
 pub mod follow;
 mod health;
 pub mod links;
-pub(crate) mod places;
+mod places;
 pub mod plan;
 pub mod ready;
 mod relay;
