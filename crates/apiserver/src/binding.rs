@@ -78,10 +78,10 @@ async fn assign(state: &State, kind: &Kind, namespace: &str, name: &str, node: &
             return Err(Status::invalid_of("", "Binding", name, errors).into());
         }
         topology_labels::copy(&labels, &mut pod);
+        let value = if adds { keys::encode_within_limit(&pod, current.value.len())? } else { keys::encode(&pod) };
         if dry_run {
             return Ok(());
         }
-        let value = if adds { keys::encode_within_limit(&pod, current.value.len())? } else { keys::encode(&pod) };
         let op = Op::Put { key: key.as_str().into(), expect: Expect::Revision(current.mod_revision), value: value.clone() };
         let announced = state.decoded.announce(kind, &value, pod);
         match state.store.commit(Transaction { ops: vec![op], relaxed: false }).await {

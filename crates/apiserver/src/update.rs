@@ -180,7 +180,7 @@ pub(crate) async fn write(
         let expect = Expect::Revision(current.mod_revision);
         let gone = deletion::complete(write.kind, &new);
         let value = if gone { None } else { Some(keys::encode_within_limit(&new, current.value.len())?) };
-        if let bytes @ 1.. = value.as_ref().map_or(0, |value| value.len().saturating_sub(current.value.len())) {
+        if let bytes @ 1.. = value.as_ref().filter(|_| !write.dry_run).map_or(0, |value| value.len().saturating_sub(current.value.len())) {
             capacity::check(state, write.by, &key, Growth::LargerObject(bytes))?;
         }
         let op = match &value {

@@ -242,8 +242,8 @@ pub fn charge(quota: &Value, kind: &Kind, old: Option<&Value>, new: Option<&Valu
     Ok(changed.then_some(used))
 }
 
-/// Refuses a new Pod that the quota counts and whose containers do not state the cpu and memory that it limits: nobody could tell what the
-/// Pod uses.
+/// Refuses a Pod, new to the quota, that the quota counts and whose containers do not state the cpu and memory that it limits: nobody could
+/// tell what the Pod uses.
 ///
 /// # Errors
 /// What is not stated, and by whom, as the message of a 403 says it.

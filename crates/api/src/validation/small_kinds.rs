@@ -12,9 +12,6 @@ use crate::{
     meta, names,
     status::FieldError,
 };
-
-/// Addresses of one Node. No network with one of them can be given to Pods, so with thousands a node could keep all others out.
-pub const MAX_NODE_ADDRESSES: usize = 1024;
 use piecework_json::{Value, json};
 use std::{collections::BTreeSet, net::IpAddr};
 
@@ -40,6 +37,9 @@ pub fn lease(lease: &Value, errors: &mut Vec<FieldError>) {
         errors.push(FieldError::forbidden("spec.preferredHolder", "may only be specified if `strategy` is defined"));
     }
 }
+
+/// Addresses of one Node. No network with one of them can be given to Pods, so with thousands a node could keep all others out.
+pub const MAX_NODE_ADDRESSES: usize = 1024;
 
 /// A Node: taints, amounts, and the identity given by its provider, in upstream's order.
 pub fn node(node: &Value, old: Option<&Value>, errors: &mut Vec<FieldError>) {

@@ -191,14 +191,16 @@ impl Network {
     pub fn leave_behind(&self, address: Ipv4Addr, namespace: u64) {
         let outer = self.directories.veth_of_namespace(namespace);
         if let Ok(Some(index)) = Netlink::open().and_then(|mut netlink| netlink.index(&outer)) {
-            self.state().left_behind.insert(address, index);
+            self.state().left_behind.insert(address, (outer, index));
         }
     }
 
     /// Before another Pod gets the address: two would answer for it.
     pub(super) fn take_back(&self, address: Ipv4Addr) {
-        let Some(index) = self.state().left_behind.remove(&address) else { return };
-        if let Err(error) = Netlink::open().and_then(|mut netlink| netlink.delete_numbered(index)) {
+        let Some((outer, index)) = self.state().left_behind.remove(&address) else { return };
+        // Mostly it is gone, and its name or its number may be another one's.
+        let delete = |mut netlink: Netlink| if netlink.index(&outer)? == Some(index) { netlink.delete_numbered(index) } else { Ok(()) };
+        if let Err(error) = Netlink::open().and_then(delete) {
             tracing::warn!(%address, %error, "the last Pod of this address may still answer for it");
         }
     }

@@ -61,8 +61,8 @@ struct State {
     bridge: Option<u32>,
     used: BTreeSet<Ipv4Addr>,
     last: Option<Ipv4Addr>,
-    /// Free addresses that the namespace of their last Pod may still have, with the number of its interface at the bridge.
-    left_behind: BTreeMap<Ipv4Addr, u32>,
+    /// Free addresses that the namespace of their last Pod may still have, with name and number of its interface at the bridge.
+    left_behind: BTreeMap<Ipv4Addr, (String, u32)>,
     /// Not for Pods.
     kept_free: Option<AddressRange>,
 }

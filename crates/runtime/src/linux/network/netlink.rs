@@ -202,7 +202,7 @@ impl Netlink {
         self.delete_as(Request::new(libc::RTM_DELLINK, 0).link(0, false).name(name))
     }
 
-    /// The same by its number, which the kernel does not give again.
+    /// The same by its number.
     pub fn delete_numbered(&mut self, index: u32) -> io::Result<()> {
         self.delete_as(Request::new(libc::RTM_DELLINK, 0).link(index, false))
     }
