@@ -6,10 +6,12 @@
 
 use http::{HeaderValue, Method, Request, header};
 use kube::{Api, Error, Resource, api::DeleteParams};
+use piecework_json::Excerpt::{self, All, Only};
 use piecework_json::fields_of;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use std::{fmt::Debug, marker::PhantomData};
 
+use crate::informer::decoding;
 use crate::patch::{Patch, body, is_conflict, is_not_found, send};
 use crate::path::escape;
 
@@ -33,8 +35,9 @@ pub struct Written {
 impl Written {
     /// From the text of an object, of which nothing is read that comes after its metadata.
     pub(crate) fn of(object: &str) -> Result<Self, Error> {
+        const WANTED: Excerpt = Only(&[("name", All), ("namespace", All), ("resourceVersion", All)]);
         match fields_of(object).find(|(name, _)| *name == "metadata") {
-            Some((_, metadata)) => serde_json::from_str(metadata),
+            Some((_, metadata)) => decoding::decode(metadata, WANTED),
             None => serde_json::from_str(object).map(|stored: Stored| stored.metadata),
         }
         .map_err(Error::SerdeError)

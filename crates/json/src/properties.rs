@@ -8,7 +8,7 @@ use crate::{Excerpt, Map, Value, fields_of, from_usual, from_value, json, to_val
 
 /// Few enough to meet again, more than a list holds; with and without an allocation.
 fn name() -> impl Strategy<Value = String> {
-    (0..70_usize).prop_map(|number| format!("{}{number}", "é".repeat(number % 16)))
+    (0..70_usize).prop_map(|number| format!("{}{}{number}", "a".repeat(number % 2), "é".repeat(number % 16)))
 }
 
 fn model() -> impl Strategy<Value = Model> {
@@ -152,6 +152,10 @@ fn excerpts() {
         (r#"{"a":{"x":["}\"]"]},"z":{"a":1}}"#, Some(r#"{"z":{"a":1}}"#)),
         (r#"{"b":[{"c":[1],"d":2},{"d":3},null,[{"d":4}]],"a":1}"#, Some(r#"{"b":[{"c":[1]},{},null,[{"d":4}]]}"#)),
         (r#"{"b":[],"z":","}"#, Some(r#"{"b":[],"z":","}"#)),
+        (r#"{"a":[{"x":1}],"y":{"a":[1]},"z":2}"#, Some(r#"{"y":{"a":[1]},"z":2}"#)),
+        (r#"{"a":["],","x","]},\"x"],"z":2}"#, Some(r#"{"z":2}"#)),
+        (r#"{"a":["],\"x",[1],"x"],"z":2}"#, Some(r#"{"z":2}"#)),
+        (r#"{"a":[[1],"x"],"z":2}"#, Some(r#"{"z":2}"#)),
         (r#"{"b": {"d":1}}"#, None),
         (r#"{"b":{"\u0063":1}}"#, None),
         (r#"{"a":{"#, None),

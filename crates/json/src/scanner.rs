@@ -55,6 +55,7 @@ impl<'a> Scanner<'a> {
                     continue;
                 }
                 b'}' | b']' | b',' | b'\n' if depth == 0 => break,
+                b'[' if self.flat_list().is_some() => continue,
                 b'{' | b'[' => depth += 1,
                 b'}' | b']' => depth -= 1,
                 _ => {}
@@ -62,6 +63,16 @@ impl<'a> Scanner<'a> {
             self.at += 1;
         }
         self.text.get(start..self.at).filter(|value| depth == 0 && !value.is_empty())
+    }
+
+    /// Passes a list without a look at its strings, if it holds no bracket and a name follows, as most lists of objects do. A quote before
+    /// a letter begins a string, unless it is escaped: so the bracket before it is in none.
+    fn flat_list(&mut self) -> Option<()> {
+        let inside = self.text.as_bytes().get(self.at + 1..)?;
+        let length = memchr::memchr2(b'[', b']', inside)?;
+        let after = inside[length..].strip_prefix(b"]")?;
+        let ends = after.iter().take_while(|byte| **byte == b'}').count();
+        matches!(after[ends..], [b',', b'"', b'a'..=b'z', ..]).then(|| self.at += length + "[]".len())
     }
 
     /// A list or an object, by its brackets. `read` has to pass one element, or one name with its value.
