@@ -34,6 +34,28 @@ pub(super) fn fields(
     Ok(())
 }
 
+/// Go sends any bytes in a Secret's `stringData`, and JSON cannot hold them as text: such entries go into `data` now, not by defaulting.
+/// After `fields`, because `stringData` wins whatever the order on the wire.
+pub(super) fn binary_string_data(secret: &Definition, bytes: &[u8], object: &mut Map) -> Result<(), Malformed> {
+    let mut entries = BTreeMap::new();
+    let mut reader = Reader::new(bytes);
+    while let Some((number, value)) = reader.next()? {
+        if matches!(secret.numbers.get(&number), Some(Number::Field(index)) if secret.fields[*index].name == "stringData") {
+            let pair = value.bytes(number)?;
+            entries.insert(string_in(pair, 1)?, bytes_in(pair, 2)?);
+        }
+    }
+    for (key, content) in entries.into_iter().filter(|(_, content)| std::str::from_utf8(content).is_err()) {
+        if let Some(texts) = object.get_mut("stringData").and_then(Value::as_object_mut) {
+            texts.remove(&key);
+        }
+        if let Value::Object(data) = object.get_or_insert_with("data", || Value::Object(Map::new())) {
+            data.insert(key, Value::from(STANDARD.encode(content)));
+        }
+    }
+    Ok(())
+}
+
 fn field(field: &'static Field, number: u32, value: WireValue, depth: usize, object: &mut Map) -> Result<(), Malformed> {
     match &field.field_type {
         Type::List(element) => {
@@ -186,6 +208,17 @@ fn string_in(bytes: &[u8], wanted: u32) -> Result<String, Malformed> {
     Ok(text)
 }
 
+fn bytes_in(bytes: &[u8], wanted: u32) -> Result<&[u8], Malformed> {
+    let mut found: &[u8] = &[];
+    let mut reader = Reader::new(bytes);
+    while let Some((number, value)) = reader.next()? {
+        if number == wanted {
+            found = value.bytes(number)?;
+        }
+    }
+    Ok(found)
+}
+
 /// IntOrString {1: type, 2: number, 3: text}; type 1 is text.
 fn int_or_string(bytes: &[u8]) -> Result<Value, Malformed> {
     let (mut kind, mut int) = (0, 0);
@@ -202,13 +235,7 @@ fn int_or_string(bytes: &[u8]) -> Result<Value, Malformed> {
 
 /// FieldsV1 and RawExtension {1: bytes}: JSON text, or another envelope.
 fn any(number: u32, bytes: &[u8], depth: usize) -> Result<Option<Value>, Malformed> {
-    let mut raw: &[u8] = &[];
-    let mut reader = Reader::new(bytes);
-    while let Some((inner, value)) = reader.next()? {
-        if inner == 1 {
-            raw = value.bytes(number)?;
-        }
-    }
+    let raw = bytes_in(bytes, 1)?;
     if raw.is_empty() {
         return Ok(None);
     }

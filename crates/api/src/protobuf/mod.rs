@@ -94,5 +94,8 @@ fn envelope(bytes: &[u8], depth: usize) -> Result<Value, Malformed> {
     object.insert("kind", Value::from(kind));
     object.insert("apiVersion", Value::from(api_version));
     message::fields(definition, &definition.numbers, raw, depth, &mut object)?;
+    if definition.name == "io.k8s.api.core.v1.Secret" {
+        message::binary_string_data(definition, raw, &mut object)?;
+    }
     Ok(Value::Object(object))
 }

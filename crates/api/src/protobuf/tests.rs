@@ -159,6 +159,24 @@ fn what_clients_in_go_may_send() {
 }
 
 #[test]
+fn binary_string_data_arrives_unchanged() {
+    // Secret {2: data, 4: stringData}
+    let entry = |place: u32, content: &[u8]| field(place, &[field(1, b"k"), field(2, content)].concat());
+    // (entries, `data.k`, `stringData.k`)
+    let rows = [
+        (vec![entry(4, b"\x00\xff")], Some("AP8="), None),
+        (vec![entry(4, b"text")], None, Some("text")),
+        (vec![entry(2, b"x"), entry(4, b"\x00\xff")], Some("AP8="), None),
+        (vec![entry(4, b"\x00\xff"), entry(2, b"x")], Some("AP8="), None),
+        (vec![entry(4, b"\x00\xff"), entry(4, b"text")], None, Some("text")),
+    ];
+    for (entries, data, text) in rows {
+        let secret = decode(&envelope_of("v1", "Secret", &entries.concat())).unwrap();
+        assert_eq!((secret["data"]["k"].as_str(), secret["stringData"]["k"].as_str()), (data, text), "{entries:?}");
+    }
+}
+
+#[test]
 fn malformed_bodies_are_refused() {
     let job = RECORDED[0].1;
     let rows: Vec<(Vec<u8>, &str)> = vec![
