@@ -7,6 +7,7 @@
 use piecework_api::{
     kinds::{self, Kind},
     meta, node_labels,
+    pod::says_ended,
     selector::FieldSelector,
     status::Status,
 };
@@ -156,6 +157,10 @@ pub(crate) fn check_write(by: &Identity, kind: &Kind, old: Option<&Value>, new: 
         // Labels decide which Services lead to a Pod, and who owns it.
         ("", "Pod") if old.is_some_and(|old| !same_labels(old, new)) => {
             refuse(format!("node {node:?} cannot update labels through pod status"))
+        }
+        // It could read the Pod's Secrets again. An agent that did not know of the end keeps the phase once its watch shows it.
+        ("", "Pod") if old.is_some_and(says_ended) && !says_ended(new) => {
+            refuse(format!("node {node:?} cannot bring back a pod that has ended"))
         }
         ("coordination.k8s.io", "Lease") if meta::namespace(new) == LEASES && meta::name(new) != node => {
             refuse("can only access node lease with the same name as the requesting node".to_owned())
@@ -333,6 +338,9 @@ mod tests {
             (pods, Some(pod(json!({"a": "b"}), "Pending")), pod(json!({"a": "c"}), "Pending"), false),
             (pods, Some(pod(json!({"a": "b"}), "Pending")), pod(Value::Null, "Pending"), false),
             (pods, Some(pod(Value::Null, "Pending")), pod(json!({"a": "b"}), "Pending"), false),
+            (pods, Some(pod(Value::Null, "Succeeded")), pod(Value::Null, "Running"), false),
+            (pods, Some(pod(Value::Null, "Failed")), pod(Value::Null, ""), false),
+            (pods, Some(pod(Value::Null, "Failed")), pod(Value::Null, "Failed"), true),
             (leases, None, json!({"metadata": {"name": "me", "namespace": LEASES}}), true),
             (leases, None, json!({"metadata": {"name": "other", "namespace": LEASES}}), false),
         ];
