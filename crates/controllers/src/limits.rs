@@ -42,6 +42,8 @@ pub const POD_GC_REQUESTS: usize = 64;
 pub const POD_GC_NEW_PODS: usize = 4000;
 /// Requests in flight for one stage of one plan.
 pub const REQUESTS_PER_STAGE: usize = 64;
+/// Conflicts after which a Pod that has to leave, and was just read as not ended, is marked whatever its version.
+pub const DISRUPTION_CONFLICTS: usize = 3;
 /// Volumes that are erased at the same time. Each keeps one of the threads that everybody needs, perhaps for minutes.
 pub const ERASURES: usize = 8;
 /// First delay after a failed sync; doubles (spec/jobs.md 4.1).

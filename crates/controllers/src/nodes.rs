@@ -192,7 +192,9 @@ impl Shell {
         let api: Api<Pod> = Api::namespaced(self.client.clone(), &pod.namespace);
         let mut shown = seen.iter().flat_map(|seen| &seen.pods).filter(|shown| shown.metadata.uid.as_deref() == Some(&pod.uid));
         let generation = shown.next().and_then(|shown| shown.metadata.generation);
-        writes::disrupt(&api, pod, writes::disruption_target(generation, "DeletionByTaintManager", EVICTION_MESSAGE, now)).await?;
+        if !writes::disrupt(&api, pod, writes::disruption_target(generation, "DeletionByTaintManager", EVICTION_MESSAGE, now)).await? {
+            return Ok(());
+        }
         writes::delete(&api, pod, PropagationPolicy::Background).await?;
         if let Some(pod) = seen.iter().flat_map(|seen| &seen.pods).find(|shown| shown.metadata.uid.as_deref() == Some(&pod.uid)) {
             let name = pod.metadata.name.as_deref().unwrap_or_default();

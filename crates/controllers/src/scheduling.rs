@@ -317,8 +317,11 @@ impl Shell {
             let leaving = ObjectRef::of(&victim.metadata);
             let target = writes::disruption_target(victim.metadata.generation, preemption::REASON, &why, self.clock.now());
             match writes::disrupt(&api, &leaving, target).await {
+                Ok(true) => {}
+                // Its room is free, as the watch will say.
+                Ok(false) => continue,
                 Err(error) if is_not_found(&error) || is_conflict(&error) => continue,
-                written => written?,
+                Err(error) => return Err(error),
             }
             writes::delete(&api, &leaving, PropagationPolicy::Background).await?;
             let by = pod.metadata.uid.as_deref().unwrap_or_default();

@@ -3,7 +3,7 @@
 //! In: an `Api`, the object a decision was made on. Out: what the server said; "it is gone already" counts as done. Never: a write without
 //! a UID precondition.
 
-use crate::limits::REQUESTS_PER_STAGE;
+use crate::limits::{DISRUPTION_CONFLICTS, REQUESTS_PER_STAGE};
 use futures::{StreamExt, stream};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
@@ -11,10 +11,11 @@ use kube::{
     Api, Error, Resource,
     api::{DeleteParams, PostParams, Preconditions, PropagationPolicy},
 };
-use piecework_api::strategy::time;
+use piecework_api::{pod::has_ended, strategy::time};
 use piecework_client::{
     metadata_only::{self, Written},
     patch::{Patch, is_conflict, patch_status},
+    path::find,
 };
 use piecework_reconcile::ownership::ObjectRef;
 use serde::de::DeserializeOwned;
@@ -78,10 +79,27 @@ pub fn disruption_target(generation: Option<i64>, reason: &str, message: &str, n
     condition
 }
 
-/// Says why the Pod has to leave; to be followed by its deletion. `target`: the condition, made by `disruption_target`.
-pub async fn disrupt(api: &Api<Pod>, pod: &ObjectRef, target: Value) -> Result<(), Error> {
-    let document = json!({"metadata": {"uid": pod.uid}, "status": {"conditions": [target]}});
-    patch_status::<Pod>(api, &pod.name, FIELD_MANAGER, &Patch::Strategic(document)).await.map(drop)
+/// Says why the Pod has to leave; to be followed by its deletion. `target`: the condition, made by `disruption_target`. Out: false if it
+/// has ended or gone since the decision. With the condition its Job would take a real failure for a disruption.
+pub async fn disrupt(api: &Api<Pod>, pod: &ObjectRef, target: Value) -> Result<bool, Error> {
+    let mark = |metadata: Value| Patch::Strategic(json!({"metadata": metadata, "status": {"conditions": [target]}}));
+    let mut version = pod.resource_version.clone();
+    for _ in 0..DISRUPTION_CONFLICTS {
+        let as_seen = mark(json!({"uid": pod.uid, "resourceVersion": version}));
+        match patch_status::<Pod>(api, &pod.name, FIELD_MANAGER, &as_seen).await {
+            Err(error) if is_conflict(&error) => {}
+            written => return written.map(|_| true),
+        }
+        match find(api, &pod.name).await? {
+            Some(found) if found.metadata.uid.as_deref() == Some(pod.uid.as_str()) && !has_ended(&found) => {
+                version = found.metadata.resource_version.unwrap_or_default();
+            }
+            _ => return Ok(false),
+        }
+    }
+    // Or whoever changes a Pod all the time would keep it on its node.
+    let anyway = mark(json!({"uid": pod.uid}));
+    patch_status::<Pod>(api, &pod.name, FIELD_MANAGER, &anyway).await.map(|_| true)
 }
 
 /// DELETE of exactly that object, with its own grace period.
@@ -159,4 +177,34 @@ where
         return Err(error);
     }
     metadata_only::unless_gone(api, &object.name, &object.uid, error).await.map(|()| Done::WasGone)
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+    use piecework_api::pod::condition;
+    use piecework_apiserver::{ApiServer, Identity, Options, pki::Pki};
+    use piecework_store::{EmbeddedOptions, EmbeddedStore};
+
+    #[tokio::test]
+    async fn a_pod_that_has_ended_meanwhile_is_not_disrupted() {
+        let directory = tempfile::tempdir().unwrap();
+        let store = EmbeddedStore::open(&directory.path().join("store"), EmbeddedOptions::default()).unwrap();
+        let pki = Pki::open(directory.path()).unwrap();
+        let kubelet_client = pki.client_config("system:apiserver", &["system:masters"]).unwrap();
+        let token_key = pki.token_key().unwrap();
+        let server = ApiServer::new(Options { store, advertise: "127.0.0.1:6443".into(), kubelet_client, token_key }).await.unwrap();
+        let client = kube::Client::new(server.in_process(Identity::new("admin", &["system:masters"])), "default");
+        let api: Api<Pod> = Api::default_namespaced(client);
+        for (name, phase, expected) in [("runs", "Running", true), ("failed", "Failed", false)] {
+            let pod = json!({"metadata": {"name": name}, "spec": {"containers": [{"name": "c", "image": "i"}]}});
+            let seen = api.create(&parameters(), &serde_json::from_value(pod).unwrap()).await.unwrap();
+            patch_status::<Pod>(&api, name, "agent", &Patch::Merge(json!({"status": {"phase": phase}}))).await.unwrap();
+            let target = disruption_target(None, "DeletionByTaintManager", "why", Timestamp::UNIX_EPOCH);
+            let leaves = disrupt(&api, &ObjectRef::of(&seen.metadata), target).await.unwrap();
+            let stored = api.get(name).await.unwrap();
+            assert_eq!((leaves, condition(&stored, "DisruptionTarget").is_some()), (expected, expected), "{phase}");
+        }
+    }
 }

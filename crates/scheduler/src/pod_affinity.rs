@@ -76,18 +76,29 @@ fn speaks_of(term: &PodAffinityTerm, owner: &Pod, other: &Pod, namespaces: &Name
     label_selector::matches(term.label_selector.as_ref(), other.metadata.labels.as_ref())
 }
 
-/// For each kind of Pod that this one must be near to, the most important one of the node. It can do without its own kind, and
-/// without those that are also on another node nearby.
-pub fn needed<'a>(pod: &Pod, room: &Room<'a>, rooms: &BTreeMap<&str, Room<'_>>, namespaces: &Namespaces) -> Vec<&'a Arc<Pod>> {
-    let nearby = |term: &PodAffinityTerm| {
-        let is_near =
-            |other: &&Room<'_>| !std::ptr::eq(other.node, room.node) && other.label(&term.topology_key) == room.label(&term.topology_key);
-        rooms.values().filter(is_near).any(|other| other.placed.iter().any(|there| speaks_of(term, pod, there, namespaces)))
-    };
-    let of_others = terms(pod, true).0.iter().filter(|term| !speaks_of(term, pod, pod, namespaces) && !nearby(term));
-    let one =
-        |term| room.placed.iter().copied().filter(|other| speaks_of(term, pod, other, namespaces)).max_by_key(|other| priority(other));
-    of_others.filter_map(one).collect()
+/// For each kind of Pod that this one must be near to, the most important one of the node. It can do without those of which one `stays` on
+/// another node nearby, and without its own kind if none stays anywhere else: then it is the first of its group.
+pub fn needed<'a>(
+    pod: &Pod,
+    room: &Room<'a>,
+    rooms: &BTreeMap<&str, Room<'_>>,
+    namespaces: &Namespaces,
+    stays: impl Fn(&Pod) -> bool,
+) -> Vec<&'a Arc<Pod>> {
+    let mut kept = Vec::new();
+    for term in terms(pod, true).0 {
+        let here = room.placed.iter().copied().filter(|other| speaks_of(term, pod, other, namespaces));
+        let Some(one) = here.max_by_key(|other| (stays(other), priority(other))) else { continue };
+        let key = term.topology_key.as_str();
+        let others = || rooms.values().filter(|other| !std::ptr::eq(other.node, room.node) && other.label(key).is_some());
+        let has_one = |other: &Room<'_>| other.placed.iter().any(|there| speaks_of(term, pod, there, namespaces) && stays(there));
+        let nearby = others().filter(|other| other.label(key) == room.label(key)).any(has_one);
+        let is_first = || speaks_of(term, pod, pod, namespaces) && !others().any(has_one);
+        if !nearby && !is_first() {
+            kept.push(one);
+        }
+    }
+    kept
 }
 
 impl<'a> Neighbours<'a> {

@@ -150,7 +150,11 @@ impl<'a> Search<'a> {
         if let Some((.., why)) = self.in_vain.get(node).filter(|(asker, asked, _)| *asker == priority(pod) && asked == demand) {
             return Err(why.clone());
         }
-        let needed = pod_affinity::needed(pod, room, rooms, self.namespaces);
+        let stays = |other: &Pod| {
+            let name = (other.metadata.namespace.as_deref(), other.metadata.name.as_deref());
+            other.metadata.deletion_timestamp.is_none() && !self.named.contains(&name)
+        };
+        let needed = pod_affinity::needed(pod, room, rooms, self.namespaces, stays);
         let found = victims(pod, demand, room, &needed, self.budgets);
         if let (Err(why), true) = (&found, needed.is_empty()) {
             self.in_vain.insert(node, (priority(pod), demand.clone(), why.clone()));

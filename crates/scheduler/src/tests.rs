@@ -485,6 +485,24 @@ fn who_is_needed_nearby_is_no_victim() {
     let there = [labelled("one", "cache", json!("a1"), Value::Null), labelled("two", "cache", json!("a2"), Value::Null)];
     let pending = [labelled("p", "web", Value::Null, near("cache", "zone"))];
     assert_eq!(told(&schedule(&nodes, &there, &pending, &none())), ["p on a1 without one"]);
+    // The last one stays, whether the other leaves in this round or since an earlier one.
+    let both = ["p", "q"].map(|name| labelled(name, "web", Value::Null, near("cache", "zone")));
+    assert_eq!(told(&schedule(&nodes, &there, &both, &none())), ["p on a1 without one", "0/2 nodes are available: 2 Insufficient cpu."]);
+    let deleted = json!({"metadata": {"deletionTimestamp": "2026-01-01T00:00:00Z", "deletionGracePeriodSeconds": 600}});
+    let there = [there[0].clone(), labelled("two", "cache", json!("a2"), deleted)];
+    assert_eq!(told(&schedule(&nodes, &there, &pending, &none())), ["p on a2 without two"]);
+}
+
+#[test]
+fn its_own_kind_is_needed_while_the_group_is_also_elsewhere() {
+    let zone = |name: &str, cpu: &str| node(name, cpu, "8Gi", 10, json!({"metadata": {"labels": {"zone": name}}}));
+    let nodes = [zone("a", "200m"), zone("b", "100m")];
+    let on = |name: &str, app: &str, node: &str, priority: i32| labelled(name, app, json!(node), json!({"spec": {"priority": priority}}));
+    let pending = [labelled("p", "web", Value::Null, near("web", "zone"))];
+    for (elsewhere, expected) in [("web", "p on a without other"), ("x", "p on a without kin")] {
+        let there = [on("kin", "web", "a", 0), on("other", "x", "a", 1), on("far", elsewhere, "b", 9)];
+        assert_eq!(told(&schedule(&nodes, &there, &pending, &none())), [expected]);
+    }
 }
 
 #[test]
