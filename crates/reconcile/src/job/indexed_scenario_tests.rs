@@ -358,3 +358,21 @@ fn a_failed_index_that_was_cut_off_has_all_its_tries_again() {
     }
     assert_eq!(annotations(&world, 1, per_index::FAILURE_COUNT), [Some("0".into()), Some("0".into())]);
 }
+
+#[test]
+fn a_completed_index_that_was_cut_off_has_all_its_tries_again() {
+    let mut world = indexed_job(2, 2, |spec| spec.backoff_limit_per_index = Some(1));
+    world.settle();
+    for code in [1, 0] {
+        let uid = world.of_index(1).pop().unwrap();
+        world.end(&uid, code);
+        world.settle();
+        world.advance(60);
+        world.settle();
+    }
+    for size in [1, 2] {
+        world.change_spec(|spec| (spec.completions, spec.parallelism) = (Some(size), Some(size)));
+        world.settle();
+    }
+    assert_eq!(annotations(&world, 1, per_index::FAILURE_COUNT), ["0", "1", "0"].map(|count| Some(count.to_owned())));
+}

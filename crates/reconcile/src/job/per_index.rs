@@ -90,12 +90,14 @@ pub fn resting(waiting: &BTreeMap<i32, &Pod>, settings: &Settings, now: Timestam
 
 /// What the Pods that are still there say of indexes that nobody waits to hand over: the Pod that had the count was taken away when the Job
 /// was suspended or scaled down, and the tries before do not start anew with that (4.9.2, 4.11). They do after the last one: an index
-/// that has failed is open again only when it was cut off and added again (4.9.1).
+/// that has failed or succeeded is open again only when it was cut off and added again (4.9.1).
 pub fn before(spec: &JobSpec, indexes: &[i32], mine: &[Member<'_>]) -> BTreeMap<i32, Failures> {
     let asked = || mine.iter().filter_map(|member| Some((member.index.filter(|index| indexes.binary_search(index).is_ok())?, member)));
     let own_end = |member: &Member<'_>| member.state == State::Failed && !pods::deleting(member.pod);
+    // A Pod that is taken away may end well without completing its index.
+    let completes = |member: &Member<'_>| member.state == State::Succeeded && !pods::deleting(member.pod);
     let mut last_tries: BTreeMap<i32, Timestamp> = BTreeMap::new();
-    for (index, member) in asked().filter(|(_, member)| own_end(member) && gives_up(spec, member.pod)) {
+    for (index, member) in asked().filter(|(_, member)| completes(member) || (own_end(member) && gives_up(spec, member.pod))) {
         let newest = last_tries.entry(index).or_insert(Timestamp::MIN);
         *newest = pods::created(member.pod).max(*newest);
     }
