@@ -4,12 +4,13 @@
 //! still working.
 
 use std::{
+    ffi::OsString,
     net::{IpAddr, SocketAddr},
     path::PathBuf,
     time::Duration,
 };
 
-use clap::{Args, Parser, Subcommand};
+use clap::{Args, CommandFactory, Parser, Subcommand, parser::ValueSource};
 use piecework_api::names;
 use piecework_cli::options::duration;
 
@@ -106,6 +107,19 @@ pub struct ServerOptions {
     /// Bearer tokens of people and programs: a line TOKEN,USER,UID or TOKEN,USER,UID,"GROUP,GROUP" for each.
     #[arg(long, value_name = "FILE")]
     pub token_auth_file: Option<PathBuf>,
+}
+
+/// A warning for each flag of a part that the server is told not to run. No error: servers that differ in no more than that often share
+/// their flags. The line is read again, as options do not say what was typed. `--node-name` and `--node-ip` are also in the certificate.
+pub fn idle_flags(line: impl IntoIterator<Item = OsString>) -> Vec<String> {
+    let matches = Arguments::command().try_get_matches_from(line).unwrap_or_default();
+    let Some(("server", server)) = matches.subcommand() else { return Vec::new() };
+    let is_typed = |id: &str| server.value_source(id) == Some(ValueSource::CommandLine);
+    let node = NodeOptions::augment_args(clap::Command::new("node"));
+    let of_agent = node.get_arguments().map(|flag| flag.get_id().as_str()).chain(["agent_port"]).map(|flag| (flag, "no_agent"));
+    let of_controllers = ["job_backoff_cap", "node_monitor_grace_period", "node_monitor_period"].map(|flag| (flag, "no_controllers"));
+    let idle = of_agent.chain(of_controllers).filter(|(flag, switch)| is_typed(switch) && is_typed(flag));
+    idle.map(|(flag, switch)| format!("--{flag} has no effect with --{switch}").replace('_', "-")).collect()
 }
 
 #[derive(Debug, Clone, Args)]
@@ -292,7 +306,6 @@ mod tests {
 
     #[test]
     fn the_command_line_is_well_formed() {
-        use clap::CommandFactory;
         Arguments::command().debug_assert();
     }
 
@@ -308,6 +321,23 @@ mod tests {
         let agent = Arguments::parse_from(["piecework", "agent", "--server", "https://a"]).command;
         let Command::Agent(agent) = agent else { unreachable!() };
         assert_eq!(agent.node_lease_duration.as_secs(), piecework_node::limits::LEASE_SECONDS as u64);
+    }
+
+    #[test]
+    fn flags_of_what_is_switched_off_are_named() {
+        let warnings = |flags: &str| idle_flags(["piecework", "server"].into_iter().chain(flags.split(' ')).map(OsString::from));
+        for (switch, flag, value) in [
+            ("--no-agent", "--allow-host-image", ""),
+            ("--no-agent", "--runtime", "=embedded"),
+            ("--no-agent", "--agent-port", "=1"),
+            ("--no-controllers", "--job-backoff-cap", "=1s"),
+            ("--no-controllers", "--node-monitor-period", "=1s"),
+        ] {
+            assert_eq!(warnings(&format!("{switch} {flag}{value}")), [format!("{flag} has no effect with {switch}")]);
+        }
+        for flags in ["--no-agent --no-controllers --node-name=a", "--no-agent --job-backoff-cap=1s", "--no-controllers --agent-port=1"] {
+            assert!(warnings(flags).is_empty(), "{flags}");
+        }
     }
 
     #[test]

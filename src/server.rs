@@ -7,7 +7,7 @@ use std::io::Write;
 use piecework_apiserver::NodeLossTolerations;
 
 use crate::{
-    arguments::{JobOptions, ServerOptions},
+    arguments::{JobOptions, ServerOptions, idle_flags},
     data_directory,
     house::House,
     plan::{Plan, node_name},
@@ -15,6 +15,9 @@ use crate::{
 };
 
 pub async fn main(options: ServerOptions) -> anyhow::Result<()> {
+    if options.no_agent || options.no_controllers {
+        idle_flags(std::env::args_os()).iter().for_each(|warning| tracing::warn!("{warning}"));
+    }
     let mut shutdown = signals::shutdown()?;
     let state = data_directory::prepare(options.data_dir)?;
     let store = options.store.plan("")?;

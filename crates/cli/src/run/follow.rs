@@ -27,6 +27,10 @@ use std::{
     pin::Pin,
 };
 
+/// The run waits as long as its Job does, which may be for ever.
+const WAITS_FOR_IMAGE: &str = "waiting for an image: check its name and registry, or use `piecework image import`; Ctrl-C gives up";
+const WAITS_FOR_RESUMPTION: &str = "is suspended: waiting until spec.suspend is false; resume it, or press Ctrl-C and run it without that";
+
 enum Seen {
     Job(Change),
     Pod(Change),
@@ -215,6 +219,10 @@ impl Follower {
             job.shown.clone_from(&state);
             progress.state(state);
         }
+        let is_suspended = job.outcome.is_none() && job.job["spec"]["suspend"] == true;
+        if is_suspended && self.told.insert((job.created.uid.clone(), "suspended".to_owned())) {
+            progress.note(&format!("{} {WAITS_FOR_RESUMPTION}", job.created.object.title()));
+        }
     }
 
     fn refusal(&mut self, at: usize, event: &Value, progress: &Progress) {
@@ -246,8 +254,13 @@ impl Follower {
         self.prefix |= self.pods.len() > 1;
         self.logs.see(pod);
         for (kind, message) in obstacles(pod) {
+            let is_image = kind.ends_with("/image");
             if self.told.insert((uid.clone(), kind)) {
                 progress.note(&message);
+            }
+            // Once for the Job, which may have many such Pods.
+            if is_image && self.told.insert((self.jobs[at].created.uid.clone(), "image".to_owned())) {
+                progress.note(WAITS_FOR_IMAGE);
             }
         }
         for container in containers(pod) {

@@ -136,11 +136,30 @@ async fn an_image_that_cannot_be_had_is_told_once() {
     let (done, ()) = tokio::join!(run(&house, house.pi(), pending()), controller);
     assert_eq!(done.code, 1, "{done:?}");
     assert_eq!(done.err.matches("cannot start").count(), 1, "{}", done.err);
+    assert_eq!(done.err.matches("waiting for an image: ").count(), 1, "{}", done.err);
     assert!(
         done.err.contains(": the registry cannot be reached\n") && done.err.contains("job.batch/pi was deleted before it ended\n"),
         "{}",
         done.err
     );
+}
+
+#[tokio::test]
+async fn a_suspended_job_says_what_it_waits_for() {
+    let house = House::new().await;
+    let manifest = include_str!("../../../../examples/pi.yaml").replacen("\nspec:\n", "\nspec:\n  suspend: true\n", 1);
+    let controller = async {
+        let mut told = String::new();
+        while !told.contains("suspended, 0 active") {
+            house.err.written().await;
+            told += &house.err.take();
+        }
+        house.server.delete("/apis/batch/v1/namespaces/default/jobs/pi", &json!({"propagationPolicy": "Background"})).await.unwrap();
+        told
+    };
+    let (done, told) = tokio::join!(run(&house, house.manifest("held.yaml", &manifest), pending()), controller);
+    let told = told + &done.err;
+    assert_eq!((done.code, told.matches("job.batch/pi is suspended: waiting until").count()), (1, 1), "{told}");
 }
 
 #[tokio::test]
