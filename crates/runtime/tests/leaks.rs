@@ -14,7 +14,10 @@ use std::{
     sync::Arc,
 };
 
-use piecework_runtime::{ContainerSpec, ContainerState, Mount, Runtime, SandboxSpec, linux::LinuxRuntime};
+use piecework_runtime::{
+    ContainerSpec, ContainerState, Mount, Runtime, SandboxSpec,
+    linux::{LinuxRuntime, directories::Directories, records},
+};
 use support::{Node, container, needs_root, options, sandbox, traces};
 
 const STAND_IN: &str = "RUNTIME_TEST_LEAKS_ROOT";
@@ -172,4 +175,21 @@ fn many_removals_at_once_leave_a_thread_for_clearing() {
         removals.join_all().await;
         node.finish(&[]).await;
     });
+}
+
+#[tokio::test]
+async fn a_creation_that_cannot_be_undone_keeps_no_address() {
+    needs_root!();
+    let node = Node::new("not-undone");
+    // For the filesystem that sandboxes lie in.
+    node.sandbox("other", false).await;
+    // A record that cannot be read stops the removal where the lack of descriptors does.
+    let obstacle = Directories::new(node.root.join("runtime")).container("p", "c").unwrap();
+    fs::create_dir_all(obstacle.join(records::CONTAINER)).unwrap();
+    let spec = SandboxSpec { sysctls: vec![("kernel.core_pattern".into(), "x".into())], ..sandbox("p", true) };
+    let refused = node.runtime.create_sandbox(&spec).await.unwrap_err().to_string();
+    assert!(refused.contains("belongs to the whole machine"), "{refused}");
+    fs::remove_dir_all(obstacle).unwrap();
+    // The bridge stays while an address is taken.
+    node.finish(&["p", "other"]).await;
 }

@@ -106,16 +106,33 @@ pub fn create(machine: Machine<'_>, spec: &SandboxSpec) -> Result<SandboxRecord,
     let cgroup = machine.directories.cgroup_sandbox(&spec.id);
     cgroup_tree::create_parent(machine.layout, &cgroup)?;
     cgroup_tree::limit_sandbox(machine.layout, &cgroup, &spec.resources)?;
-    let address = if spec.own_network { Some(machine.network.reserve(existing.and_then(|record| record.on_bridge()))?) } else { None };
+    let recorded = existing.and_then(|record| record.on_bridge());
+    let address = if spec.own_network { Some(machine.network.reserve(recorded)?) } else { None };
     let made = make(machine, spec, &directory, &pins, address);
     match made {
         Ok(record) => Ok(record),
         Err(error) => {
             // The error that stopped the creation is the one to report; what cannot be removed now is collected at the next start.
-            let _ = tear_down(machine, &spec.id, &directory, address);
+            let _ = match address.filter(|_| recorded.is_none()) {
+                Some(new) => tear_down_unrecorded(machine, &spec.id, &directory, new),
+                None => tear_down(machine, &spec.id, &directory, address),
+            };
             Err(error)
         }
     }
+}
+
+/// No later removal knows of an address that is in no record: it is freed also if the rest fails, as without file descriptors.
+fn tear_down_unrecorded(machine: Machine<'_>, id: &str, directory: &Path, address: Ipv4Addr) -> Result<(), Error> {
+    let pins = Pins::all(directory);
+    if let Some(namespace) = pins.network_number() {
+        machine.network.leave_behind(address, namespace);
+    }
+    let removed = tear_down(machine, id, directory, None);
+    // A namespace that stays would answer for the address. This takes no descriptor.
+    pins.release()?;
+    machine.network.release(address);
+    removed
 }
 
 /// A field that a Pod cannot have from a server which is not root, and what it would take.

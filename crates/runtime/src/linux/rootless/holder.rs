@@ -1,14 +1,15 @@
 //! The process that keeps the namespaces when the server is gone, and the way out of the Pods' network.
 //!
 //! In: a process that has just made its user namespace. Out: a small process with a network namespace that waits for ever, and
-//! `slirp4netns`, which lives as long as it does. Never: holds a descriptor, a lock or a signal of the process that it was forked from.
+//! `slirp4netns`, which lives as long as it does. Never: stays unless it was recorded; from then on holds a descriptor, a lock or a signal
+//! of the process that it was forked from.
 
 use std::{
     fs::File,
     io::{self, Read, Write},
     os::{
         fd::{AsRawFd, OwnedFd},
-        unix::process::CommandExt,
+        unix::{net::UnixStream, process::CommandExt},
     },
     process::{Child, Command, Stdio},
 };
@@ -29,30 +30,32 @@ use crate::{
 const WAY_OUT: &str = "slirp4netns";
 
 /// Starts both; the second one is missing where it is not installed. The caller has one thread and is root in its user namespace.
-pub fn start() -> Result<(ProcessIdentity, Option<Child>), Error> {
+/// Both end again if `record` fails, or the caller ends before: nobody would find them.
+pub fn start(record: impl FnOnce(&ProcessIdentity) -> Result<(), Error>) -> Result<(ProcessIdentity, Option<Child>), Error> {
     let step = || "start the process that holds the namespaces".into();
-    let (ready, ready_end) = pipe2(OFlag::O_CLOEXEC).context(step)?;
+    let (mut line, line_end) = UnixStream::pair().context(step)?;
     // Its writing end is the holder's alone; what reads it sees the holder's end.
     let (life, life_end) = pipe2(OFlag::O_CLOEXEC).context(step)?;
     // SAFETY: this process has one thread.
     let child = match unsafe { fork() }.context(step)? {
         ForkResult::Parent { child } => child,
         ForkResult::Child => {
-            drop((ready, life));
-            hold(ready_end, &life_end)
+            drop((line, life));
+            hold(line_end, &life_end)
         }
     };
-    drop((ready_end, life_end));
-    let mut told = [0];
-    if !matches!(File::from(ready).read(&mut told), Ok(1)) {
+    drop((line_end, life_end));
+    if line.read_exact(&mut [0]).is_err() {
         return Err(Error::Failed("the process that holds the namespaces could not make a network namespace".into()));
     }
     let holder = ProcessIdentity::of(child.as_raw()).context(step)?;
     let way_out = lead_out(&holder, &life);
+    record(&holder)?;
+    line.write_all(b"\n").context(step)?;
     Ok((holder, way_out))
 }
 
-fn hold(ready: OwnedFd, life: &OwnedFd) -> ! {
+fn hold(mut line: UnixStream, life: &OwnedFd) -> ! {
     let _ = nix::unistd::setsid();
     let _ = nix::unistd::chdir("/");
     let _ = nix::sys::prctl::set_name(c"piecework-hold");
@@ -61,15 +64,13 @@ fn hold(ready: OwnedFd, life: &OwnedFd) -> ! {
         unsafe { libc::signal(signal, libc::SIG_IGN) };
     }
     let made = unshare(CloneFlags::CLONE_NEWNET).is_ok() && network::set_up_loopback().is_ok();
-    if made {
-        let _ = File::from(ready).write_all(b"\n");
-    }
+    let recorded = made && line.write_all(b"\n").is_ok() && line.read_exact(&mut [0]).is_ok();
     let kept = life.as_raw_fd() as u32;
     for (first, last) in [(0, kept.saturating_sub(1)), (kept + 1, u32::MAX)] {
         // SAFETY: nothing uses another descriptor from here on, and nothing that owns one is dropped: this process only waits.
         unsafe { libc::syscall(libc::SYS_close_range, first, last, 0) };
     }
-    if made {
+    if recorded {
         loop {
             // SAFETY: plain system call; returns only after a signal that has a handler, and none has.
             unsafe { libc::pause() };

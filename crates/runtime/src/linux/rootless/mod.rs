@@ -111,12 +111,11 @@ pub fn enter(directory: &Path) -> Result<Stay, Error> {
             continue;
         }
         let known = read(&mut record).context(step)?;
-        match known.filter(|holder| matches!(holder.open(), Ok(Some(_)))) {
+        match known.filter(|holder| matches!(holder.is_alive(), Ok(true))) {
             Some(holder) => join(&holder)?,
             None if alone => {
                 let holder;
-                (holder, way_out) = make()?;
-                write(&mut record, &holder).context(step)?;
+                (holder, way_out) = make(|started| write(&mut record, started).context(step))?;
                 pod_side::is_behind(namespace(&holder, "net")?);
             }
             None => continue,
@@ -172,13 +171,13 @@ fn write(record: &mut File, holder: &ProcessIdentity) -> io::Result<()> {
     record.write_all(serde_json::to_string(holder)?.as_bytes())
 }
 
-fn make() -> Result<(ProcessIdentity, Option<Child>), Error> {
+fn make(record: impl FnOnce(&ProcessIdentity) -> Result<(), Error>) -> Result<(ProcessIdentity, Option<Child>), Error> {
     let mapper = ids::Mapper::start()?;
     unshare(CloneFlags::CLONE_NEWUSER | CloneFlags::CLONE_NEWNS).map_err(|error| refused(error.into()))?;
     mapper.map()?;
     // What the machine mounts later is seen here, not the other way round.
     mount(None::<&str>, "/", None::<&str>, MsFlags::MS_REC | MsFlags::MS_SLAVE, None::<&str>).map_err(|error| refused(error.into()))?;
-    holder::start()
+    holder::start(record)
 }
 
 /// Administrators switch this off in several ways; all of them look the same from here.
