@@ -474,6 +474,19 @@ fn only_pressure_on_the_node_is_a_disruption() {
 }
 
 #[test]
+fn an_eviction_that_was_told_needs_no_record() {
+    let mut pod = pod("OnFailure", &["a"], json!({}));
+    let evicted = Observation::Evicted(Evicted { message: "why".into(), by_pressure: true });
+    pod.status = Some(status(&pod, &observed(vec![running("a", 0, 0), evicted]), at(1)));
+    let got = status(&pod, &join(Some(&pod), None, &Record::default(), at(2)), at(2));
+    assert_eq!((got.phase.as_deref(), got.reason.as_deref(), got.message.as_deref()), (Some("Failed"), Some("Evicted"), Some("why")));
+    // Who else marks a Pod deletes it, with its whole grace period.
+    let marked = json!({"conditions": [{"type": "DisruptionTarget", "status": "True", "reason": "PreemptionByScheduler"}]});
+    pod.status = Some(serde_json::from_value(marked).unwrap());
+    assert_eq!(join(Some(&pod), None, &Record::default(), at(2)).evicted, None);
+}
+
+#[test]
 fn deletion_in_order() {
     let deleted = |status: Value| {
         pod(

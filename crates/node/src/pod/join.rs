@@ -4,11 +4,11 @@
 //! Never: forgets a run that the API knows of, even if the machine lost every trace: it would be run twice.
 
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::{ContainerStateTerminated, ContainerStatus, Pod};
+use k8s_openapi::api::core::v1::{ContainerStateTerminated, ContainerStatus, Pod, PodStatus};
 use piecework_runtime::{Exit, SandboxStatus};
 
 use super::attempt::{Attempt, AttemptState, Hook};
-use super::observed::{Observation, Observed, Sandbox};
+use super::observed::{Evicted, Observation, Observed, Sandbox, Volumes};
 use super::probe::{ProbeKind, ProbeRecord};
 use super::record::Record;
 use super::spec;
@@ -31,6 +31,10 @@ pub fn join(pod: Option<&Pod>, on_disk: Option<&SandboxStatus>, record: &Record,
     }
     record.restore(&mut observed);
     let Some(status) = pod.and_then(|pod| pod.status.as_ref()) else { return observed };
+    if let Some(evicted) = told_eviction(status).filter(|_| !pod.is_some_and(spec::has_ended)) {
+        observed.apply(Observation::Volumes(Volumes::Unwanted));
+        observed.apply(Observation::Evicted(evicted));
+    }
     for container in spec::container_statuses(status) {
         let hooked = pod.and_then(|pod| spec::find_container(pod, &container.name)).and_then(spec::post_start).is_some();
         remember(&mut observed, container, hooked, now);
@@ -49,6 +53,13 @@ pub fn join(pod: Option<&Pod>, on_disk: Option<&SandboxStatus>, record: &Record,
         }
     }
     observed
+}
+
+/// An eviction by pressure as the API has it: a full disk may have taken no record of it.
+fn told_eviction(status: &PodStatus) -> Option<Evicted> {
+    let target = status.conditions.iter().flatten().find(|condition| condition.type_ == "DisruptionTarget")?;
+    let is_own = target.status == "True" && target.reason.as_deref() == Some("TerminationByKubelet");
+    is_own.then(|| Evicted { message: target.message.clone().unwrap_or_default(), by_pressure: true })
 }
 
 /// What probes and hooks had said of a container that still runs is taken from the API: it does not become unready because the agent was

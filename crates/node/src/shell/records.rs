@@ -1,7 +1,7 @@
 //! The agent's own record of each Pod on disk (`pod::record`).
 //!
 //! In: records and uids. Out: files `<data>/pods/<uid>.json`. Never: a half-written file; a failure that stops a Pod (the worst is a hook
-//! or a signal given twice after a crash).
+//! or a signal given twice after a crash, or an eviction forgotten of which the API knows nothing either).
 
 use std::collections::BTreeMap;
 use std::io;
