@@ -230,3 +230,7 @@ pub const END_SHOWN_PATIENCE: Duration = Duration::from_millis(200);
 pub const QUICK_FILES: usize = 4;
 /// Bytes of each of these.
 pub const QUICK_FILE_BYTES: usize = 16 << 10;
+/// Token volumes of Pods that are over, which wait for a next Pod; of more the oldest is removed.
+pub const SPARE_VOLUMES: usize = 64;
+/// One that nobody has asked for between two of these moments is removed.
+pub const SPARE_VOLUME_INTERVAL: Duration = Duration::from_millis(500);

@@ -13,6 +13,8 @@ pub struct Wanted {
     pub config_maps: BTreeSet<String>,
     pub secrets: BTreeSet<String>,
     pub tokens: BTreeSet<WantedToken>,
+    /// It is known that none of them is in its file already.
+    pub has_no_tokens_yet: bool,
     /// PersistentVolumeClaims, whose volumes are wanted.
     pub claims: BTreeSet<String>,
     /// Names of `ephemeral` volumes, whose claims are the Pod's own.

@@ -72,6 +72,7 @@ pub async fn run(
     });
     let following = informer.run();
     tokio::pin!(following);
+    let mut expiring = Box::pin(shared.spare_volumes.expire());
     let mut swept = false;
     loop {
         tokio::select! {
@@ -91,6 +92,7 @@ pub async fn run(
             }
             Some(finished) = agent.workers.join_next() => agent.finished(finished),
             () = &mut network, if awaited => {}
+            () = &mut expiring => {}
             _ = &mut following => {}
         }
     }
@@ -99,6 +101,7 @@ pub async fn run(
     while let Some(finished) = agent.workers.join_next().await {
         agent.finished(finished);
     }
+    agent.context.spare_volumes.clear().await;
     agent.context.recorder.finish().await;
     Ok(())
 }

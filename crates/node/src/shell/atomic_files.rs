@@ -18,6 +18,7 @@ use super::volume::GROUP_DIRECTORY_MODE;
 use crate::resolve::volumes::File;
 
 const DATA: &str = "..data";
+const FIRST: &str = "..1";
 const NEXT: &str = "..data_tmp";
 const DIRECTORY_MODE: u32 = 0o755;
 
@@ -55,13 +56,23 @@ pub fn write(path: &Path, files: &[File], group: Option<u32>) -> io::Result<()> 
 
 /// The same where nothing is yet: nobody reads, and nothing has to go. What is cut off half-way has no `DATA`, so it is made anew.
 fn first(path: &Path, files: &[File], group: Option<u32>) -> io::Result<()> {
-    const NAME: &str = "..1";
     let volume = open_directory(CWD, path, group)?;
-    write_version(volume.as_fd(), Path::new(NAME), files, group)?;
+    write_version(volume.as_fd(), Path::new(FIRST), files, group)?;
     for name in first_parts(files) {
         symlinkat(Path::new(DATA).join(&name), &volume, &name)?;
     }
-    Ok(symlinkat(NAME, &volume, DATA)?)
+    Ok(symlinkat(FIRST, &volume, DATA)?)
+}
+
+/// Removes one file of a volume that was written once and that nobody reads; its link stays for `add_to_first`.
+pub(super) fn take_from_first(path: &Path, file: &File) -> io::Result<()> {
+    fs::remove_file(path.join(FIRST).join(&file.path))
+}
+
+/// Writes a file where `take_from_first` has taken one.
+pub(super) fn add_to_first(path: &Path, file: &File, group: Option<u32>) -> io::Result<()> {
+    let version = openat(CWD, path.join(FIRST), OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty())?;
+    write_one(version.as_fd(), file, group)
 }
 
 /// A new directory with the files.

@@ -17,6 +17,7 @@ use super::images::Images;
 use super::memory::Memory;
 use super::paths::Paths;
 use super::shared_reads::SharedReads;
+use super::spare_volumes::SpareVolumes;
 use super::status_delay::NewPods;
 use super::turns::Turns;
 use crate::Options;
@@ -38,6 +39,7 @@ pub struct Context {
     pub paths: Paths,
     /// Where volumes are that the API's objects fill.
     pub memory: Memory,
+    pub(super) spare_volumes: Arc<SpareVolumes>,
     /// The Pod's address is filled in per Pod.
     pub facts: NodeFacts,
     pub network: Network,
@@ -83,6 +85,7 @@ impl Context {
             clock,
             recorder,
             paths,
+            spare_volumes: Arc::new(SpareVolumes::new(memory.clone())),
             memory,
             facts,
             network,

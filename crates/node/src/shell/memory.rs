@@ -1,19 +1,19 @@
 //! A filesystem in memory for volumes whose content the API's objects say: ConfigMaps, Secrets, tokens, fields of the Pod.
 //!
-//! In: the directory that it lies on. Out: mounted while a Pod has such a volume. Never: a Secret or token on disk (as upstream's nodes
-//! have it); a mount that an idle agent, or one that was killed while idle, leaves behind. Nothing of it is needed after a reboot: no
-//! container is left then.
+//! In: the directory that it lies on. Out: mounted while a Pod has such a volume, or one is spare. Never: a Secret or token on disk (as
+//! upstream's nodes have it); a mount that an idle agent, or one that was killed while idle, leaves behind. Nothing of it is needed after a
+//! reboot: no container is left then.
 
 use std::fs;
 use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use nix::errno::Errno;
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 
-use super::volume;
+use super::{disk, volume};
 
 /// Cheap to clone; all clones are the same filesystem.
 #[derive(Debug, Clone)]
@@ -37,7 +37,7 @@ impl Memory {
 
     /// Makes the directory of one Pod. The error text says what was wrong.
     pub fn open(&self, pod: &Path) -> Result<(), String> {
-        let _alone = self.coming_and_going.lock().unwrap_or_else(PoisonError::into_inner);
+        let _alone = self.hold();
         self.mount_once().and_then(|()| fs::create_dir_all(pod)).map_err(|error| format!("{}: {error}", pod.display()))
     }
 
@@ -52,7 +52,7 @@ impl Memory {
 
     /// Takes the filesystem away if no Pod has a directory in it. This may wait for the kernel.
     pub fn close_empty(&self) -> io::Result<()> {
-        let _alone = self.coming_and_going.lock().unwrap_or_else(PoisonError::into_inner);
+        let _alone = self.hold();
         if !self.mounted()? || fs::read_dir(&self.directory)?.next().is_some() {
             return Ok(());
         }
@@ -61,6 +61,19 @@ impl Memory {
             Err(Errno::EBUSY) => Ok(()),
             result => result.map_err(io::Error::from),
         }
+    }
+
+    /// The same on another thread, for who can do nothing about a failure: the next Pod that goes tries again.
+    pub async fn close_if_empty(&self) {
+        if self.mounts {
+            let memory = self.clone();
+            let _ = disk::work(move || memory.close_empty()).await;
+        }
+    }
+
+    /// Meanwhile the filesystem neither comes nor goes.
+    pub fn hold(&self) -> MutexGuard<'_, ()> {
+        self.coming_and_going.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn mount_once(&self) -> io::Result<()> {

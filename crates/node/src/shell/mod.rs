@@ -36,6 +36,7 @@ pub mod sandbox;
 mod shared_reads;
 pub mod signal;
 pub mod sources;
+mod spare_volumes;
 pub mod start;
 mod status_delay;
 #[cfg(test)]

@@ -5,6 +5,7 @@
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use k8s_openapi::api::core::v1::{Pod, PodSpec};
@@ -13,6 +14,7 @@ use tokio::sync::OnceCell;
 
 use super::context::Context;
 use super::memory::Memory;
+use super::spare_volumes::{SpareVolumes, TokenVolume};
 use super::{atomic_files, disk, sources, volume};
 use crate::limits::{QUICK_FILE_BYTES, QUICK_FILES};
 use crate::pod::spec::all_containers;
@@ -32,10 +34,14 @@ pub struct PodVolumes {
     all_there: OnceCell<()>,
     /// Shared directories that were given to the Pod's group: once is enough.
     given: Mutex<BTreeSet<PathBuf>>,
+    /// Nobody has written anything, in this agent's life or before. To find that out would take three looks at every new Pod's directory.
+    is_blank: AtomicBool,
+    /// The Pod's only volume, while it is as this agent has written it first.
+    untouched: Mutex<Option<TokenVolume>>,
 }
 
 /// Where the Pod's volumes are, and which of them have their files already.
-pub fn places(context: &Context, uid: &str) -> Places {
+fn places(context: &Context, uid: &str) -> Places {
     let files = context.paths.files(uid);
     // Not handed to another thread: the files lie in memory, and the directory is not there before the Pod's first start.
     let written = atomic_files::written(&files);
@@ -78,8 +84,38 @@ pub fn is_quick(spec: &PodSpec, preparations: &[(String, Preparation)]) -> bool 
 }
 
 impl PodVolumes {
+    /// `has_files`: an earlier agent has left some of this Pod.
+    pub fn new(has_files: bool) -> Self {
+        PodVolumes { is_blank: AtomicBool::new(!has_files), ..PodVolumes::default() }
+    }
+
+    pub fn is_blank(&self) -> bool {
+        self.is_blank.load(Ordering::SeqCst)
+    }
+
+    /// As `places`.
+    pub fn places(&self, context: &Context, uid: &str) -> Places {
+        if !self.is_blank() {
+            return places(context, uid);
+        }
+        Places { volumes: context.paths.volumes(uid), files: context.paths.files(uid), written: BTreeSet::new() }
+    }
+
+    /// For who may write.
     pub fn lock(&self) -> MutexGuard<'_, bool> {
-        self.gone.lock().unwrap_or_else(PoisonError::into_inner)
+        self.lock_and_take().0
+    }
+
+    /// The Pod's files are about to be removed. Out: a volume that could serve another Pod instead.
+    pub(super) fn end(&self) -> Option<TokenVolume> {
+        let (mut gone, untouched) = self.lock_and_take();
+        *gone = true;
+        untouched
+    }
+
+    fn lock_and_take(&self) -> (MutexGuard<'_, bool>, Option<TokenVolume>) {
+        let gone = self.gone.lock().unwrap_or_else(PoisonError::into_inner);
+        (gone, self.untouched.lock().unwrap_or_else(PoisonError::into_inner).take())
     }
 
     /// `disk::work` for what takes the lock.
@@ -88,10 +124,26 @@ impl PodVolumes {
         disk::work(move || work(&volumes)).await
     }
 
-    /// Makes what one container mounts. `files`: the Pod's directory in memory.
-    pub fn make(&self, memory: &Memory, files: &Path, preparations: &[(String, Preparation)]) -> Result<(), Unmade> {
+    /// Makes what one container mounts. `files`: the Pod's directory in memory. `token`: where that is all, and may be a spare one.
+    pub(super) fn make(
+        &self,
+        memory: &Memory,
+        files: &Path,
+        preparations: &[(String, Preparation)],
+        token: Option<(&SpareVolumes, TokenVolume)>,
+    ) -> Result<(), Unmade> {
         let mut gone = self.lock();
         *gone = false;
+        let is_first = self.is_blank.swap(false, Ordering::SeqCst);
+        let Some((spares, token)) = token.filter(|_| is_first) else { return self.prepare(memory, files, preparations) };
+        if !spares.serve(files, &token) {
+            self.prepare(memory, files, preparations)?;
+        }
+        *self.untouched.lock().unwrap_or_else(PoisonError::into_inner) = Some(token);
+        Ok(())
+    }
+
+    fn prepare(&self, memory: &Memory, files: &Path, preparations: &[(String, Preparation)]) -> Result<(), Unmade> {
         let mut given = self.given.lock().unwrap_or_else(PoisonError::into_inner);
         let mut open = false;
         for (volume, preparation) in preparations {
@@ -135,7 +187,7 @@ impl PodVolumes {
             let preparations = preparations(spec, &own, &from, &places)?;
             context.host_paths.answer(&preparations).await?;
             let memory = context.memory.clone();
-            let made = self.work(move |volumes| volumes.make(&memory, &places.files, &preparations));
+            let made = self.work(move |volumes| volumes.make(&memory, &places.files, &preparations, None));
             made.await.map_err(ConfigError)??;
         }
         Ok(())
@@ -164,7 +216,7 @@ mod tests {
         // The mode of the file after a container has begun, each after one that made it private.
         let begin = |pod: &PodVolumes| {
             fs::set_permissions(&key, Permissions::from_mode(0o600)).unwrap();
-            pod.make(&memory, &root.path().join("files"), &preparations).unwrap();
+            pod.make(&memory, &root.path().join("files"), &preparations, None).unwrap();
             fs::metadata(&key).unwrap().permissions().mode() & 0o777
         };
         let pod = PodVolumes::default();

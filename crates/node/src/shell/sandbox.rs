@@ -10,6 +10,7 @@ use piecework_runtime::{Error, resolver};
 
 use super::context::Context;
 use super::paths::uid_of_log_directory;
+use super::spare_volumes::TokenVolume;
 use super::turns::Making;
 use super::withdrawal::Withdrawal;
 use super::{disk, events, records, volume};
@@ -41,8 +42,8 @@ async fn make(context: &Context, pod: &Pod) -> Result<Option<String>, String> {
     context.runtime.create_sandbox(&specification).await.map(|status| status.ip).map_err(|error| error.to_string())
 }
 
-/// The sandbox, what still runs in it, and the Pod's volumes.
-pub async fn remove(context: &Context, uid: &str) -> Observation {
+/// The sandbox, what still runs in it, and the Pod's volumes. `token`: one that may serve another Pod.
+pub(super) async fn remove(context: &Context, uid: &str, token: Option<TokenVolume>) -> Observation {
     match context.runtime.remove_sandbox(uid).await {
         Ok(()) | Err(Error::NotFound(_)) => {}
         Err(error) => {
@@ -50,7 +51,7 @@ pub async fn remove(context: &Context, uid: &str) -> Observation {
             return Observation::SandboxRemoveFailed { at: context.clock.now() };
         }
     }
-    if let Err(error) = remove_files(context, uid).await {
+    if let Err(error) = remove_files(context, uid, token).await {
         tracing::warn!(uid, %error, "cannot remove the volumes and the record of a Pod yet");
         return Observation::SandboxRemoveFailed { at: context.clock.now() };
     }
@@ -65,10 +66,11 @@ pub async fn remove_volumes(context: &Context, uid: &str) -> Observation {
 }
 
 /// Volumes and the agent's record, at one go.
-async fn remove_files(context: &Context, uid: &str) -> io::Result<()> {
+async fn remove_files(context: &Context, uid: &str, token: Option<TokenVolume>) -> io::Result<()> {
     let (volumes, files, record) = (context.paths.volumes(uid), context.paths.files(uid), context.paths.record(uid));
     let memory = context.memory.clone();
-    let last = memory.remove(&files)?;
+    let is_spare = token.is_some_and(|token| context.spare_volumes.keep(&files, token));
+    let last = !is_spare && memory.remove(&files)?;
     // What lies in memory is small: handing it to another thread would cost more than the work. The disk is only looked at: a removal
     // there, even of nothing, waits while it stands still.
     if !last && !volumes.exists() && !record.exists() {
@@ -84,7 +86,7 @@ async fn remove_files(context: &Context, uid: &str) -> io::Result<()> {
 
 /// The last traces of a Pod that is gone: volumes and `logs`. Those of a Pod that went unseen are looked for by its uid.
 pub async fn discard(context: &Context, uid: &str, logs: Option<PathBuf>) -> Observation {
-    if let Err(error) = remove_files(context, uid).await {
+    if let Err(error) = remove_files(context, uid, None).await {
         tracing::warn!(uid, %error, "cannot remove the volumes and the record of a Pod; the next start of the agent tries again");
     }
     let leftovers = match logs {

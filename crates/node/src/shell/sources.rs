@@ -55,8 +55,9 @@ pub async fn fetch(context: &Context, pod: &Pod, wanted: &Wanted) -> Result<Sour
         let nodes: Api<Node> = Api::all(context.client.clone());
         sources.node = nodes.get_opt(&context.facts.node_name).await?.unwrap_or_default();
     }
+    let may_be_there = !wanted.has_no_tokens_yet;
     for wanted in &wanted.tokens {
-        let content = match good(context, pod, wanted) {
+        let content = match may_be_there.then(|| good(context, pod, wanted)).flatten() {
             Some(content) => content,
             None => token(context, pod, wanted).await?,
         };

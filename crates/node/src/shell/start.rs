@@ -11,7 +11,8 @@ use piecework_client::complaint::plain;
 use piecework_runtime::{ContainerSpec, ContainerState, ContainerStatus};
 
 use super::context::Context;
-use super::pod_volumes::{PodVolumes, is_quick, places};
+use super::pod_volumes::{PodVolumes, is_quick};
+use super::spare_volumes::TokenVolume;
 use super::turns::Making;
 use super::withdrawal::Withdrawal;
 use super::{disk, events, follow, sources};
@@ -21,7 +22,7 @@ use crate::pod::observed::{FAILED_MOUNT, Observation, SANDBOX_CHANGED, WITHDRAWN
 use crate::resolve::Unmade;
 use crate::resolve::container::{Ingredients, container_spec};
 use crate::resolve::downward::NodeFacts;
-use crate::resolve::sources::wanted;
+use crate::resolve::sources::{Wanted, wanted};
 
 const CONFIG: &str = "CreateContainerConfigError";
 const CREATE: &str = "CreateContainerError";
@@ -128,7 +129,8 @@ async fn try_start(
         .await
         .map_err(|error| create(error.to_string()))?
         .ok_or_else(|| create(format!("image {reference:?} was removed before the container started")))?;
-    let sources = sources::fetch(context, pod, &wanted(pod_spec, container)).await.map_err(|error| config(plain(&error)))?;
+    let wanted = Wanted { has_no_tokens_yet: volumes.is_blank(), ..wanted(pod_spec, container) };
+    let sources = sources::fetch(context, pod, &wanted).await.map_err(|error| config(plain(&error)))?;
     let uid = pod.metadata.uid.as_deref().unwrap_or_default();
     let host_network = pod_spec.host_network == Some(true);
     let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
@@ -141,7 +143,7 @@ async fn try_start(
         sources: &sources,
         facts: &NodeFacts { pod_ip, ..context.facts.clone() },
         links: &links,
-        volumes: places(context, uid),
+        volumes: volumes.places(context, uid),
         seccomp_profiles: context.paths.seccomp_profiles(),
         log_path: context.paths.log(pod, &container.name, attempt),
     };
@@ -158,8 +160,9 @@ async fn try_start(
     }
     let (memory, files) = (context.memory.clone(), context.paths.files(uid));
     let is_quick = is_quick(pod_spec, &plan.preparations) && memory.is_ready();
+    let (spares, token) = (Arc::clone(&context.spare_volumes), TokenVolume::of(pod, &plan.preparations));
     let prepare = move |volumes: &PodVolumes| {
-        volumes.make(&memory, &files, &plan.preparations).map_err(refusal)?;
+        volumes.make(&memory, &files, &plan.preparations, token.map(|token| (&*spares, token))).map_err(refusal)?;
         super::mount_points::make(&plan.mounts, &files).map_err(|error| create(format!("make a place for a volume in another: {error}")))
     };
     if is_quick { prepare(&volumes) } else { volumes.work(prepare).await.map_err(create)? }?;

@@ -135,8 +135,8 @@ impl Worker {
             }
             (PodAction::RemoveSandbox, _) => {
                 self.observed.apply(Observation::SandboxRemoving);
-                *self.volumes.lock() = true;
-                self.make(async move { sandbox::remove(&context, &uid).await });
+                let token = self.volumes.end();
+                self.make(async move { sandbox::remove(&context, &uid, token).await });
             }
             (PodAction::Discard, _) => {
                 // Marked at once: `step` must not ask again while it runs, and `run` waits for what is being made.

@@ -138,7 +138,7 @@ impl Worker {
             signalled: BTreeSet::new(),
             status: Gate::new(),
             status_delay,
-            volumes: Arc::default(),
+            volumes: Arc::new(PodVolumes::new(remains.has_files)),
             earlier_address: String::new(),
             delete: Gate::new(),
             signal: Gate::new(),
