@@ -42,6 +42,8 @@ fn main() {
     for arguments in rounds.chain(LONG) {
         println!("piecework bench {}, at load {}", arguments.join(" "), support::load());
         for measured in support::piecework_bench(arguments) {
+            // At once: a later one that fails must not take an hour of figures with it.
+            println!("    {}: {:.2?} {}", measured.name, measured.values, measured.unit);
             match rows.iter_mut().find(|row| row.name == measured.name) {
                 Some(row) => row.values.extend(measured.values),
                 None => rows.push(measured),
