@@ -9,7 +9,7 @@ use futures::future::join_all;
 use http::{Response, StatusCode};
 use piecework_api::{admission::priority, kinds::Kind, meta, status::Status};
 use piecework_json::Value;
-use piecework_store::{Error as StoreError, Expect, Op, Transaction};
+use piecework_store::{Entry, Error as StoreError, Expect, Op, Transaction};
 
 use crate::{
     access::nodes,
@@ -22,11 +22,12 @@ use crate::{
     list_options::{self, Purpose},
     list_writer::ListWriter,
     namespaces,
-    negotiation::{self, Shape},
+    negotiation::{self, Encoding, Representation, Shape},
     path::ResourcePath,
     render,
-    respond::{self, Answer},
+    respond::{self, Answer, Content},
     state::{Exchange, State},
+    undecoded,
     update::MAX_WRITE_RETRIES,
 };
 
@@ -36,8 +37,31 @@ pub const DELETIONS_AT_ONCE: usize = 32;
 /// What became of the object.
 pub(crate) struct Deleted {
     object: Value,
+    /// Where `object` is only an outline: what was stored, with the revision of its removal.
+    undecoded: Option<Entry>,
     removed: bool,
     warnings: Vec<String>,
+}
+
+impl Deleted {
+    fn new(object: Value, removed: bool, warnings: Vec<String>) -> Self {
+        Deleted { object, undecoded: None, removed, warnings }
+    }
+
+    fn shown(&self, exchange: &Exchange, kind: &Kind, representation: Representation) -> Outcome<Content> {
+        let now = exchange.state.now();
+        let is_json = || negotiation::encoding_of(&exchange.headers, representation.kind().unwrap_or(kind.kind)) == Encoding::Json;
+        let written =
+            self.undecoded.as_ref().filter(|_| is_json()).and_then(|entry| undecoded::last_state(kind, entry, entry.mod_revision, now));
+        if let Some(content) = written.and_then(|object| render::written(object, representation)) {
+            return Ok(content);
+        }
+        let mut object = self.undecoded.as_ref().map_or_else(|| Ok(self.object.clone()), |entry| keys::decode(kind, entry))?;
+        if self.removed {
+            deletion::mark_removed(kind, &mut object, now);
+        }
+        Ok(render::one(&exchange.state, kind, object, representation, &exchange.query)?.into())
+    }
 }
 
 pub(crate) async fn delete(exchange: &Exchange, path: &ResourcePath, name: &str, content: Body) -> Outcome<Answer> {
@@ -45,15 +69,12 @@ pub(crate) async fn delete(exchange: &Exchange, path: &ResourcePath, name: &str,
     let representation = negotiation::representation(&exchange.headers, Shape::One)?;
     let bytes = exchange.read(content).await?;
     let options = delete_options::read(&exchange.headers, &exchange.query, &bytes)?;
-    let mut deleted = remove(&exchange.state, &exchange.caller, kind, path.namespace.as_deref(), name, &options).await?;
-    if deleted.removed {
-        deletion::mark_removed(kind, &mut deleted.object, exchange.state.now());
-    }
+    let deleted = remove(&exchange.state, &exchange.caller, kind, path.namespace.as_deref(), name, &options).await?;
     let answer = if deleted.removed && !kind.delete_returns_object {
         let status = Status::success(kind, name, meta::uid(&deleted.object));
         Answer::ok(piecework_json::to_value(status).map_err(|error| Status::internal(error.to_string()))?)
     } else {
-        Answer::ok(render::one(&exchange.state, kind, deleted.object, representation, &exchange.query)?)
+        Answer::ok(deleted.shown(exchange, kind, representation)?)
     };
     let pending = !deleted.removed && options.orphan_dependents == Some(false);
     let code = if pending { StatusCode::ACCEPTED } else { StatusCode::OK };
@@ -107,6 +128,12 @@ pub(crate) async fn remove(
     }
     let key = keys::object(kind, namespace, name);
     let mut entry = state.store.get(&key).await?.0;
+    if let Some(current) = entry.as_ref().filter(|entry| !options.dry_run && undecoded::is_undecoded(state, kind, entry))
+        && !quota::any(state, namespace).await?
+        && let Some(deleted) = remove_undecoded(state, by, kind, current, options).await?
+    {
+        return Ok(deleted);
+    }
     for _ in 0..=MAX_WRITE_RETRIES {
         let Some(current) = entry else { return Err(Status::not_found(kind, name).into()) };
         let object = state.decoded.get(kind, &current)?.object.clone();
@@ -114,12 +141,12 @@ pub(crate) async fn remove(
         check_preconditions(kind, name, options, &object)?;
         let (plan, warnings) = deletion::plan(kind, &object, options, state.now());
         let (mut after, removed) = match plan {
-            Plan::Keep => return Ok(Deleted { object, removed: false, warnings }),
+            Plan::Keep => return Ok(Deleted::new(object, false, warnings)),
             Plan::Remove => (object, true),
             Plan::Store(marked) => (marked, false),
         };
         if options.dry_run {
-            return Ok(Deleted { object: after, removed, warnings });
+            return Ok(Deleted::new(after, removed, warnings));
         }
         let expect = Expect::Revision(current.mod_revision);
         let op = if removed {
@@ -132,7 +159,7 @@ pub(crate) async fn remove(
         match charge.commit(&*state.store, Transaction { ops: vec![op], relaxed: keys::relaxed(kind) }).await {
             Ok(committed) => {
                 keys::set_revision(&mut after, committed.revision);
-                return Ok(Deleted { object: after, removed, warnings });
+                return Ok(Deleted::new(after, removed, warnings));
             }
             Err(StoreError::Conflict { key: other, actual }) if *other == *key => entry = actual,
             Err(StoreError::Conflict { .. }) => entry = state.store.get(&key).await?.0,
@@ -140,6 +167,23 @@ pub(crate) async fn remove(
         }
     }
     Err(Status::object_modified(kind, name).into())
+}
+
+/// None: there is more to do than to take it out of the store, or it has changed.
+async fn remove_undecoded(state: &State, by: &Identity, kind: &Kind, entry: &Entry, options: &DeleteOptions) -> Outcome<Option<Deleted>> {
+    let Some(object) = undecoded::outline(entry) else { return Ok(None) };
+    nodes::check_own(by, kind, &object)?;
+    check_preconditions(kind, keys::name(&entry.key), options, &object)?;
+    let (Plan::Remove, warnings) = deletion::plan(kind, &object, options, state.now()) else { return Ok(None) };
+    let op = Op::Delete { key: entry.key.clone(), expect: Expect::Revision(entry.mod_revision) };
+    match state.store.commit(Transaction { ops: vec![op], relaxed: keys::relaxed(kind) }).await {
+        Ok(committed) => {
+            let undecoded = Some(Entry { mod_revision: committed.revision, ..entry.clone() });
+            Ok(Some(Deleted { object, undecoded, removed: true, warnings }))
+        }
+        Err(StoreError::Conflict { .. }) => Ok(None),
+        Err(error) => Err(error.into()),
+    }
 }
 
 /// 409 when the object is not the one, or not in the state, that the caller meant.

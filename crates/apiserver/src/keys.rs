@@ -58,7 +58,8 @@ pub(crate) fn write_versioned(out: &mut Vec<u8>, stored: &[u8], revision: Revisi
 
 const VERSION_FIELD: &[u8] = b"\"resourceVersion\":\"";
 
-fn around_version(stored: &[u8]) -> Option<(&[u8], &[u8])> {
+/// Up to the brace that opens the metadata, and what comes after it.
+pub(crate) fn around_version(stored: &[u8]) -> Option<(&[u8], &[u8])> {
     const METADATA: &[u8] = b"\"metadata\":{";
     // Only `kind` and `apiVersion` come before it, which hold no quotes.
     let head = stored.get(..HEAD_BYTES.min(stored.len()))?;

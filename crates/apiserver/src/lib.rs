@@ -73,6 +73,7 @@ mod state;
 mod static_tokens;
 mod streams;
 mod tokens;
+mod undecoded;
 mod unread;
 mod unsent;
 mod update;

@@ -11,7 +11,7 @@ use piecework_api::{
     status::{FieldError, Status},
     table,
 };
-use piecework_json::{Map, Value, json};
+use piecework_json::{Map, Value, fields_of, json};
 
 use crate::{decoded::Decoded, failure::Outcome, negotiation::Representation, query::Query, respond::Content, state::State};
 
@@ -65,6 +65,20 @@ fn with_all(mut head: Value, field: &str, all: Vec<Value>) -> Value {
 
 pub(crate) fn metadata_only(object: &Value, version: &str) -> Value {
     json!({"kind": "PartialObjectMetadata", "apiVersion": format!("meta.k8s.io/{version}"), "metadata": object["metadata"]})
+}
+
+/// The JSON of an object as a line in that representation. None: that needs the object.
+pub(crate) fn written(mut object: Vec<u8>, representation: Representation) -> Option<Content> {
+    match representation {
+        Representation::Object => object.push(b'\n'),
+        Representation::Metadata { version } => {
+            let (_, metadata) = fields_of(str::from_utf8(&object).ok()?).find(|(name, _)| *name == "metadata")?;
+            let head = r#"{"kind":"PartialObjectMetadata","apiVersion":"meta.k8s.io/"#;
+            object = [head, version, r#"","metadata":"#, metadata, "}\n"].concat().into();
+        }
+        Representation::Table { .. } => return None,
+    }
+    Some(Content::Written(object.into()))
 }
 
 /// A Table of one row; `columns` is false for all but the first event of a watch.

@@ -40,6 +40,8 @@ pub(crate) enum Content {
     Own(Value),
     /// As it is stored, with the bytes that watchers get too.
     Shared(Arc<Decoded>),
+    /// With the end of the line, for a client that reads JSON.
+    Written(Bytes),
 }
 
 impl From<Value> for Content {
@@ -66,6 +68,7 @@ impl Answer {
     pub(crate) fn into_response(self, headers: &HeaderMap) -> Response<Body> {
         let mut response = match &self.body {
             Content::Own(value) => encoded(self.code, value, headers),
+            Content::Written(json) => with_type(self.code, "application/json", json.clone()),
             Content::Shared(stored) => match negotiation::encoding(headers, &stored.object) {
                 Encoding::Protobuf => with_type(self.code, PROTOBUF, stored.protobuf()),
                 Encoding::Yaml => encoded(self.code, &stored.object, headers),

@@ -19,6 +19,7 @@ use crate::{
     object_text,
     render::{self, Include},
     state::State,
+    undecoded,
 };
 
 /// Marks the bookmark after the initial events of a watch-list.
@@ -82,6 +83,9 @@ impl EventWriter {
             let mut line = Vec::new();
             return write_line(event, found, &mut line).map(|()| line.into());
         }
+        if let Some(line) = self.undecoded_deletion(change) {
+            return Ok(line);
+        }
         Ok(match self.event(change)? {
             Some((event, decoded)) if self.shows_json_objects() => decoded.line(event),
             Some((event, decoded)) if self.representation == Representation::Object => {
@@ -90,6 +94,22 @@ impl EventWriter {
             Some((event, decoded)) => self.line(event, &decoded.object).into(),
             None => Bytes::new(),
         })
+    }
+
+    /// None: it is no deletion, or it has to be told from the object.
+    fn undecoded_deletion(&self, change: &Change) -> Option<Bytes> {
+        let previous = change.previous.as_ref().filter(|_| change.entry.is_none() && self.shows_json_objects())?;
+        if !self.options.prefilter.may_match(&previous.key, &previous.value) {
+            return Some(Bytes::new());
+        }
+        if !undecoded::is_undecoded(&self.state, self.kind, previous) {
+            return None;
+        }
+        if !self.options.selects_all() && !self.options.matches_text(self.kind, &previous.value)? {
+            return Some(Bytes::new());
+        }
+        let object = undecoded::last_state(self.kind, previous, change.revision, self.state.now())?;
+        Some(object_text::event("DELETED", &object).into())
     }
 
     fn event(&self, change: &Change) -> Outcome<Option<(&'static str, Arc<Decoded>)>> {

@@ -86,6 +86,14 @@ fn on_top(turn: &Turn<'_>, quota: &Value, change: Change<'_>) -> Option<Charged>
     Some(write(&last.quota, Expect::Value(last.value.clone()), &used))
 }
 
+/// Whether `charge` would have to see the object.
+pub(crate) async fn any(state: &State, namespace: Option<&str>) -> Outcome<bool> {
+    Ok(match namespace {
+        Some(namespace) => !quotas(state, namespace).await?.is_empty(),
+        None => false,
+    })
+}
+
 async fn quotas(state: &State, namespace: &str) -> Outcome<Vec<Arc<Decoded>>> {
     super::all(state, "v1", "ResourceQuota", Some(namespace)).await
 }

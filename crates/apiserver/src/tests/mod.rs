@@ -22,6 +22,7 @@ mod protobuf;
 mod services;
 mod starting;
 mod tls;
+mod undecoded;
 mod watch_load;
 mod watching;
 
