@@ -217,6 +217,11 @@ impl Events {
 
     /// Much of the past is worked on with a seat, which is not kept while the client reads.
     async fn take_in_turn(&mut self, batch: Batch) {
+        // An informer of this process has more work with these bytes than we, and renews its watch every few minutes. Each time a worker
+        // would change its thread, and the old one keep its pages.
+        if self.member.is_none() {
+            return self.take_all(batch);
+        }
         let past = batch.iter().flat_map(|changes| changes.iter()).take_while(|change| change.revision <= self.past_until);
         let bytes = past.filter_map(|change| change.entry.as_ref().or(change.previous.as_ref())).map(|entry| entry.value.len()).sum();
         let _seat = match &self.turns {
