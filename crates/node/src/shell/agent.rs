@@ -15,8 +15,9 @@ use tokio::task::JoinSet;
 
 use super::admission::Admission;
 use super::context::Context;
+use super::log_removal::LogRemoval;
 use super::paths::uid_of_log_directory;
-use super::worker::{End, Remains, Worker};
+use super::worker::{End, Left, Remains, Worker};
 use super::{disk, records};
 use crate::Error;
 use crate::pod::record::Record;
@@ -35,7 +36,8 @@ struct Agent {
     workers: JoinSet<End>,
     updates: BTreeMap<String, watch::Sender<Option<Arc<Pod>>>>,
     /// Pods that are over, by uid: they have no worker until they are deleted.
-    over: BTreeSet<String>,
+    over: BTreeMap<String, Left>,
+    log_removal: LogRemoval,
     shutdown: watch::Receiver<bool>,
     admission: Admission,
 }
@@ -62,8 +64,8 @@ pub async fn run(
         Requests { cpu_millis: facts.cpu_millis, memory_bytes: facts.memory_bytes, storage_bytes: facts.ephemeral_storage_bytes };
     let admission = Admission::new(capacity, context.max_pods);
     let (workers, updates, stop) = (JoinSet::new(), BTreeMap::new(), shutdown.clone());
-    let over = BTreeSet::new();
-    let mut agent = Agent { context, on_disk, records, with_files, workers, updates, over, shutdown: stop, admission };
+    let (over, log_removal) = (BTreeMap::new(), LogRemoval::default());
+    let mut agent = Agent { context, on_disk, records, with_files, workers, updates, over, log_removal, shutdown: stop, admission };
     // Without a bound of its own: the informer runs in this very task, so what one look of it brings is all that can wait here.
     let (sender, mut deltas) = mpsc::unbounded_channel();
     informer.add_handler(move |delta: &Delta<Pod>| {
@@ -91,6 +93,7 @@ pub async fn run(
                 agent.sweep().await;
             }
             Some(finished) = agent.workers.join_next() => agent.finished(finished),
+            () = agent.log_removal.finish(), if !agent.log_removal.is_idle() => {}
             () = &mut network, if awaited => {}
             () = &mut expiring => {}
             _ = &mut following => {}
@@ -101,6 +104,7 @@ pub async fn run(
     while let Some(finished) = agent.workers.join_next().await {
         agent.finished(finished);
     }
+    agent.log_removal.finish().await;
     agent.context.spare_volumes.clear().await;
     agent.context.recorder.finish().await;
     Ok(())
@@ -136,7 +140,7 @@ impl Agent {
     /// A store that was set back shows a Pod that is over as it was before: its worker has to know how it ended.
     fn resume(&mut self, ended: Arc<Pod>, newest: &Pod) {
         let uid = newest.metadata.uid.as_ref().filter(|_| !has_ended(newest));
-        if let Some(uid) = uid.filter(|uid| self.over.remove(*uid)) {
+        if let Some(uid) = uid.filter(|uid| self.over.remove(*uid).is_some()) {
             self.hire(uid.clone(), Some(ended));
         }
     }
@@ -150,7 +154,7 @@ impl Agent {
             Some(worker) => {
                 worker.send_replace(Some(pod));
             }
-            None if self.over.contains(&uid) && !is_deleted(&pod) => {}
+            None if self.over.contains_key(&uid) && !is_deleted(&pod) => {}
             None => {
                 self.over.remove(&uid);
                 self.hire(uid, Some(pod));
@@ -161,9 +165,10 @@ impl Agent {
     fn gone(&mut self, pod: &Arc<Pod>) {
         let Some(uid) = pod.metadata.uid.as_ref() else { return };
         self.admission.release(uid);
-        if self.over.remove(uid) {
-            // Its logs are still there.
-            self.hire(uid.clone(), Some(Arc::clone(pod)));
+        match self.over.remove(uid) {
+            Some(Left::OnlyLogs) => self.log_removal.add(self.context.paths.pod_logs(pod)),
+            Some(Left::Unknown) => self.hire(uid.clone(), Some(Arc::clone(pod))),
+            None => {}
         }
         if let Some(worker) = self.updates.get(uid) {
             worker.send_replace(None);
@@ -192,11 +197,11 @@ impl Agent {
                 self.context.forget_eviction(&uid);
                 self.updates.remove(&uid);
             }
-            Ok(End::Over { uid, pod }) => {
+            Ok(End::Over { uid, pod, left }) => {
                 self.context.forget_eviction(&uid);
                 // What came while the worker ended.
                 let newest = self.updates.remove(&uid).map(|worker| worker.borrow().clone());
-                self.over.insert(uid);
+                self.over.insert(uid, left);
                 match newest {
                     Some(Some(newest)) => {
                         self.resume(pod, &newest);
@@ -223,7 +228,7 @@ impl Agent {
         let logs = disk::names(self.context.paths.logs()).await;
         leftovers.extend(logs.iter().filter_map(|name| uid_of_log_directory(name)).map(str::to_owned));
         for uid in leftovers {
-            if !self.updates.contains_key(&uid) && !self.over.contains(&uid) {
+            if !self.updates.contains_key(&uid) && !self.over.contains_key(&uid) {
                 tracing::info!(uid, "removing what is left of a Pod that is gone");
                 self.hire(uid, None);
             }

@@ -39,7 +39,24 @@ pub fn spread(directory: &Path) -> io::Result<()> {
 /// Removes a directory with all that is in it; one that isn't there is fine.
 pub async fn remove_directory(path: &Path) -> io::Result<()> {
     let path = path.to_path_buf();
-    match work(move || remove_tree(&path)).await.map_err(io::Error::other)? {
+    work(move || remove_if_there(&path)).await.map_err(io::Error::other)?
+}
+
+/// The same for those of Pods that are gone, at one go. An error is logged.
+pub async fn remove_directories(paths: Vec<PathBuf>) {
+    let remove = move || {
+        for path in paths {
+            if let Err(error) = remove_if_there(&path) {
+                tracing::warn!(%error, path = %path.display(), "cannot remove the files of a Pod; the next start of the agent tries again");
+            }
+        }
+    };
+    // A panic has told of itself.
+    let _ = work(remove).await;
+}
+
+fn remove_if_there(path: &Path) -> io::Result<()> {
+    match remove_tree(path) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
         _ => Ok(()),
     }

@@ -22,6 +22,7 @@ pub mod image_garbage;
 pub mod images;
 #[cfg(test)]
 mod lifecycle_tests;
+mod log_removal;
 pub mod memory;
 mod mount_points;
 mod ownership;

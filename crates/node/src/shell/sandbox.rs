@@ -97,10 +97,6 @@ pub async fn discard(context: &Context, uid: &str, logs: Option<PathBuf>) -> Obs
             names.iter().filter(|name| uid_of_log_directory(name) == Some(uid)).map(|name| logs.join(name)).collect()
         }
     };
-    for path in leftovers {
-        if let Err(error) = disk::remove_directory(&path).await {
-            tracing::warn!(uid, %error, path = %path.display(), "cannot remove the files of a Pod; the next start of the agent tries again");
-        }
-    }
+    disk::remove_directories(leftovers).await;
     Observation::Discarded
 }

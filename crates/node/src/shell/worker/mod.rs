@@ -79,7 +79,14 @@ pub enum End {
     /// Nothing of the Pod is left, or the agent stops.
     Gone { uid: String },
     /// The Pod is over and nothing is to be done until somebody deletes it; this is how it was then. A node may have thousands of them.
-    Over { uid: String, pod: Arc<Pod> },
+    Over { uid: String, pod: Arc<Pod>, left: Left },
+}
+
+/// What is on this machine of a Pod that is over.
+#[derive(Clone, Copy)]
+pub enum Left {
+    OnlyLogs,
+    Unknown,
 }
 
 /// What an earlier agent left of a Pod.
@@ -187,7 +194,10 @@ impl Worker {
                 return End::Gone { uid: self.uid };
             }
             if let Some(pod) = self.desired.newest().filter(|pod| !pending && wake.is_none() && self.is_over(pod)) {
-                return End::Over { uid: self.uid, pod };
+                // A record that was on its way may have landed after the removal.
+                let is_clean = matches!(self.observed.sandbox, Sandbox::Removed) && self.saved.is_empty();
+                let left = if is_clean { Left::OnlyLogs } else { Left::Unknown };
+                return End::Over { uid: self.uid, pod, left };
             }
             tokio::select! {
                 biased;
