@@ -52,7 +52,9 @@ pub fn out_of_service<'a>(nodes: impl IntoIterator<Item = &'a Node>) -> BTreeSet
     nodes.into_iter().filter(marked).filter_map(|node| node.metadata.name.clone()).collect()
 }
 
-/// Which Pods to remove now. `missing_since` holds, per node name that Pods refer to and that does not exist, when that was first noticed.
+/// Which Pods to remove now: of those that are too many the oldest first, and of one age in the order of `all`, because what was made
+/// together is cheapest to delete together. `missing_since` holds, per node name that Pods refer to and that does not exist, when that was
+/// first noticed.
 pub fn collect(
     all: &[Arc<Pod>],
     nodes: &BTreeSet<String>,
@@ -61,10 +63,10 @@ pub fn collect(
     threshold: usize,
     now: Timestamp,
 ) -> Vec<Removal> {
-    let mut removals = BTreeMap::new();
+    let (mut removals, mut uids) = (Vec::new(), BTreeSet::new());
     let mut add = |pod: &Pod, cause| {
         let removal = Removal { pod: ObjectRef::of(&pod.metadata), cause, fail_first: cause != Cause::Threshold && !pods::has_ended(pod) };
-        removals.entry(pod.metadata.uid.clone().unwrap_or_default()).or_insert(removal);
+        removals.extend(uids.insert(removal.pod.uid.clone()).then_some(removal));
     };
     let lost = |node: &str| missing_since.get(node).is_some_and(|since| now.duration_since(*since) >= QUARANTINE);
     for pod in all {
@@ -75,15 +77,16 @@ pub fn collect(
             _ => {}
         }
     }
-    let mut ended: Vec<&Arc<Pod>> = all.iter().filter(|pod| pods::has_ended(pod) && !pods::deleting(pod)).collect();
+    let ended = all.iter().enumerate().filter(|(_, pod)| pods::has_ended(pod) && !pods::deleting(pod));
+    let mut ended: Vec<_> = ended.map(|(place, pod)| (!evicted(pod), pods::created(pod), place)).collect();
     let surplus = ended.len().saturating_sub(threshold);
     if surplus > 0 {
-        ended.sort_by_cached_key(|pod| (!evicted(pod), pods::created(pod), pod.metadata.uid.as_deref()));
+        ended.sort_unstable();
     }
-    for pod in &ended[..surplus] {
-        add(pod, Cause::Threshold);
+    for (_, _, place) in &ended[..surplus] {
+        add(&all[*place], Cause::Threshold);
     }
-    removals.into_values().collect()
+    removals
 }
 
 /// The next `missing_since`: nodes that Pods refer to and that do not exist, each with the time it was first noticed. One that lies ahead
@@ -179,12 +182,12 @@ mod tests {
         let removed: Vec<(String, Cause, bool)> =
             collect(&all, &nodes, &off, &since, 2, at(40)).into_iter().map(|r| (r.pod.uid, r.cause, r.fail_first)).collect();
         let expected = [
-            ("evicted", Cause::Threshold, false),
             ("lost", Cause::NodeGone, true),
             ("lost-ended", Cause::NodeGone, false),
-            ("off", Cause::OutOfService, true),
-            ("older", Cause::Threshold, false),
             ("unbound", Cause::Unscheduled, true),
+            ("off", Cause::OutOfService, true),
+            ("evicted", Cause::Threshold, false),
+            ("older", Cause::Threshold, false),
         ];
         assert_eq!(removed, expected.map(|(uid, cause, fail)| (uid.to_owned(), cause, fail)));
     }
