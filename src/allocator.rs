@@ -23,8 +23,8 @@ const MIDDLE_SIZES: RangeInclusive<usize> = LARGEST_SPARE_BLOCK + 1..=512 << 10;
 
 // Of mimalloc's own interface, which the crate shows only in part.
 unsafe extern "C" {
-    safe fn mi_malloc(size: usize) -> *mut u8;
-    fn mi_free(block: *mut u8);
+    pub safe fn mi_malloc(size: usize) -> *mut u8;
+    pub fn mi_free(block: *mut u8);
     safe fn mi_collect(force: bool);
     safe fn mi_thread_set_in_threadpool();
 }

@@ -20,6 +20,7 @@ mod log_queue;
 mod memory_limit;
 mod node_directory;
 mod node_options;
+mod page_holes;
 mod plan;
 mod program_text;
 mod retries;

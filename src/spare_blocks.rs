@@ -35,6 +35,11 @@ impl Class {
         BY_STEPS.get(size.div_ceil(ALIGNMENT)).copied().map(Class)
     }
 
+    /// The smallest first.
+    pub fn all() -> impl Iterator<Item = Class> {
+        (0..).map(Class).take(CLASSES)
+    }
+
     /// What each of its blocks has room for.
     #[inline]
     pub const fn bytes(self) -> usize {
@@ -98,7 +103,7 @@ pub unsafe fn put(class: Class, block: NonNull<u8>) -> bool {
 
 /// Hands over all blocks that this thread has. From now on it keeps so many bytes of each class.
 pub fn reset(bytes_of_a_class: usize, mut free: impl FnMut(NonNull<u8>)) {
-    for class in (0..).map(Class).take(CLASSES) {
+    for class in Class::all() {
         std::iter::from_fn(|| take(class)).for_each(&mut free);
         STACKS.with(|stacks| stacks[usize::from(class.0)].room.set(bytes_of_a_class / class.bytes()));
     }

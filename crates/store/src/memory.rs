@@ -25,6 +25,10 @@ const REPACK_AFTER_CHANGES: u64 = 1000;
 const REPACK_RECENT_CHANGES: usize = 100;
 /// More bytes of objects than these stay where they are: readers wait while they move.
 const REPACK_BYTES: usize = 32 << 20;
+/// Bytes up to which objects that move together share one allocation: alone they would fill the gaps between the old ones.
+const REPACK_SMALL_BYTES: usize = 1 << 10;
+/// Bytes of all objects beyond which none share one: a single one that a slow watcher holds keeps all of it.
+const REPACK_SHARED_BYTES: usize = 4 << 20;
 
 /// States of keys at some revision, where they were others than now; None: no such key.
 pub(super) type Past = BTreeMap<Arc<str>, Option<Entry>>;
@@ -175,11 +179,17 @@ impl Memory {
             return;
         }
         self.repacked = self.revision;
-        if self.held("").all > REPACK_BYTES {
+        let bytes = self.held("").all;
+        if bytes > REPACK_BYTES {
             return;
         }
+        let is_small = |value: &Bytes| bytes <= REPACK_SHARED_BYTES && value.len() <= REPACK_SMALL_BYTES;
+        let small: Vec<&[u8]> =
+            self.current.values().map(|stored| &stored.entry.value).filter(|value| is_small(value)).map(|value| &value[..]).collect();
+        let mut shared = Bytes::from(small.concat());
         let anew = |Stored { entry, row }: &Stored| {
-            let entry = Entry { key: Arc::from(&*entry.key), value: Bytes::copy_from_slice(&entry.value), ..*entry };
+            let value = if is_small(&entry.value) { shared.split_to(entry.value.len()) } else { Bytes::copy_from_slice(&entry.value) };
+            let entry = Entry { key: Arc::from(&*entry.key), value, ..*entry };
             (entry.key.clone(), Stored { entry, row: *row })
         };
         self.current = self.current.values().map(anew).collect();

@@ -8,9 +8,9 @@ use std::collections::VecDeque;
 use prost::encoding::{decode_varint, encode_varint};
 
 use crate::model::Revision;
-use crate::recorded::Place;
+use crate::recorded::{NUMBERS, Place};
 
-/// Places that are packed together: some 6 bytes each, instead of 32.
+/// Places that are packed together: some 3 bytes each, instead of 32.
 const PACKED_PLACES: usize = 4096;
 
 #[derive(Debug, Default)]
@@ -25,7 +25,8 @@ pub(super) struct Places {
 #[derive(Debug)]
 struct Block {
     last: Revision,
-    /// Each number of each place less that of the place before, as protobuf writes a `sint64`.
+    /// Each number of each place less that of the place before, as protobuf writes a `sint64`: all first numbers, then all second ones,
+    /// and so on. Compressed.
     differences: Box<[u8]>,
 }
 
@@ -47,7 +48,8 @@ impl Places {
             return self.oldest.push_back(place);
         }
         if self.newest.len() == PACKED_PLACES {
-            self.blocks.push_back(Block::pack(self.newest.drain(..)));
+            self.blocks.push_back(Block::pack(&self.newest));
+            self.newest.clear();
         }
         self.newest.push(place);
     }
@@ -70,27 +72,31 @@ impl Places {
 }
 
 impl Block {
-    fn pack(places: impl Iterator<Item = Place>) -> Self {
-        let (mut differences, mut before, mut last) = (Vec::new(), [0; 5], 0);
-        for place in places {
-            for (number, before) in place.numbers().into_iter().zip(before) {
-                let difference = number.wrapping_sub(before);
+    fn pack(places: &[Place]) -> Self {
+        let mut differences = Vec::new();
+        for column in 0..NUMBERS {
+            let mut before = 0;
+            for number in places.iter().map(|place| place.numbers()[column]) {
+                let difference = number.wrapping_sub(std::mem::replace(&mut before, number));
                 encode_varint(((difference << 1) ^ (difference >> 63)).cast_unsigned(), &mut differences);
             }
-            (before, last) = (place.numbers(), place.revision);
         }
-        Block { last, differences: differences[..].into() }
+        let compressed = zstd::bulk::compress(&differences, 1).expect("any bytes can be compressed in memory");
+        Block { last: places.last().map_or(0, |place| place.revision), differences: compressed[..].into() }
     }
 
-    fn unpack(&self) -> impl Iterator<Item = Place> {
-        let (mut rest, mut numbers) = (&self.differences[..], [0_i64; 5]);
-        (0..PACKED_PLACES).map(move |_| {
-            for number in &mut numbers {
+    fn unpack(&self) -> impl Iterator<Item = Place> + use<> {
+        let differences = zstd::decode_all(&self.differences[..]).expect("`pack` has compressed them");
+        let (mut rest, mut places) = (&differences[..], vec![[0_i64; NUMBERS]; PACKED_PLACES]);
+        for column in 0..NUMBERS {
+            let mut number = 0_i64;
+            for place in &mut places {
                 let written = decode_varint(&mut rest).expect("a block has so many");
-                *number = number.wrapping_add((written >> 1).cast_signed() ^ -(written & 1).cast_signed());
+                number = number.wrapping_add((written >> 1).cast_signed() ^ -(written & 1).cast_signed());
+                place[column] = number;
             }
-            Place::from_numbers(numbers)
-        })
+        }
+        places.into_iter().map(Place::from_numbers)
     }
 }
 

@@ -33,6 +33,9 @@ pub(super) struct Place {
     at: u32,
 }
 
+// That a place is made of.
+pub(super) const NUMBERS: usize = 5;
+
 impl Place {
     /// `previous`: row of the state before; a deletion has one.
     pub(super) fn new(revision: Revision, row: i64, previous: Option<i64>, deletes: bool, bytes: usize, at: Duration) -> Self {
@@ -51,12 +54,12 @@ impl Place {
         Place::new(recorded.change.revision, recorded.row, recorded.previous_row, deletes, bytes, at)
     }
 
-    pub(super) fn numbers(&self) -> [i64; 5] {
+    pub(super) fn numbers(&self) -> [i64; NUMBERS] {
         [self.revision.cast_signed(), self.row, self.before, self.bytes.into(), self.at.into()]
     }
 
     /// What `numbers` gave.
-    pub(super) fn from_numbers([revision, row, before, bytes, at]: [i64; 5]) -> Self {
+    pub(super) fn from_numbers([revision, row, before, bytes, at]: [i64; NUMBERS]) -> Self {
         Place { revision: revision.cast_unsigned(), row, before, bytes: bytes as u32, at: at as u32 }
     }
 

@@ -11,7 +11,7 @@ pub const FOLDED_EVENTS: usize = 4096;
 
 /// Two notes with the same identity are one Event. A hash, because thousands are remembered.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Identity(u128);
+pub(super) struct Identity(u64);
 
 impl Identity {
     pub(super) fn of(note: &EventNote) -> Self {
@@ -19,7 +19,7 @@ impl Identity {
         for text in [note.object.field_path.as_deref(), Some(note.event_type.as_str()), Some(&note.reason), Some(&note.message)] {
             hash.add_text(text);
         }
-        Identity(hash.0)
+        hash.identity()
     }
 
     /// Of the object, the type and the reason: all that tell it, whatever their message.
@@ -28,12 +28,12 @@ impl Identity {
         for text in [note.event_type.as_str(), &note.reason] {
             hash.add_text(Some(text));
         }
-        Identity(hash.0)
+        hash.identity()
     }
 
     /// Of the object alone.
     pub(super) fn of_object(note: &EventNote) -> Self {
-        Identity(object_hash(&note.object).0)
+        object_hash(&note.object).identity()
     }
 }
 
@@ -55,6 +55,10 @@ impl Default for Fnv {
 }
 
 impl Fnv {
+    fn identity(&self) -> Identity {
+        Identity((self.0 >> 64) as u64 ^ self.0 as u64)
+    }
+
     fn add(&mut self, bytes: &[u8]) {
         for byte in bytes {
             self.0 = (self.0 ^ u128::from(*byte)).wrapping_mul((1 << 88) + 0x13b);

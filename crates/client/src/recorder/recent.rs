@@ -7,9 +7,9 @@ use jiff::Timestamp;
 
 use super::fold::Identity;
 
-/// In the order of the identities.
+/// In the order of the identities. Times are microseconds, which take half the room.
 #[derive(Debug)]
-pub(super) struct Recent<V, const LIMIT: usize>(Vec<(Identity, (Timestamp, V))>);
+pub(super) struct Recent<V, const LIMIT: usize>(Vec<(Identity, (i64, V))>);
 
 impl<V, const LIMIT: usize> Default for Recent<V, LIMIT> {
     fn default() -> Self {
@@ -23,10 +23,12 @@ impl<V: Copy, const LIMIT: usize> Recent<V, LIMIT> {
     }
 
     pub(super) fn get(&self, identity: Identity) -> Option<(Timestamp, V)> {
-        self.place(identity).ok().map(|at| self.0[at].1)
+        let (time, value) = self.0[self.place(identity).ok()?].1;
+        Some((Timestamp::from_microsecond(time).ok()?, value))
     }
 
     pub(super) fn insert(&mut self, identity: Identity, time: Timestamp, value: V) {
+        let time = time.as_microsecond();
         if self.0.len() >= LIMIT
             && self.place(identity).is_err()
             && let Some((earliest, _)) = self.0.iter().min_by_key(|(_, (time, _))| time)
