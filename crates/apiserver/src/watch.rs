@@ -219,16 +219,11 @@ impl Events {
     async fn take_in_turn(&mut self, batch: Batch) {
         // An informer of this process has more work with these bytes than we, and renews its watch every few minutes. Each time a worker
         // would change its thread, and the old one keep its pages.
-        if self.member.is_none() {
-            return self.take_all(batch);
-        }
+        let Some((seats, flow)) = &self.turns else { return self.take_all(batch) };
         let past = batch.iter().flat_map(|changes| changes.iter()).take_while(|change| change.revision <= self.past_until);
         let bytes = past.filter_map(|change| change.entry.as_ref().or(change.previous.as_ref())).map(|entry| entry.value.len()).sum();
-        let _seat = match &self.turns {
-            // Rather without one than never: a seat that is handed to a watch which its connection does not poll stays taken.
-            Some((seats, flow)) if bytes >= LARGE_BYTES => tokio::time::timeout(SEAT_PATIENCE, seats.take(flow)).await.ok(),
-            _ => None,
-        };
+        // Rather without one than never: a seat that is handed to a watch which its connection does not poll stays taken.
+        let _seat = if bytes >= LARGE_BYTES { tokio::time::timeout(SEAT_PATIENCE, seats.take(flow)).await.ok() } else { None };
         aside::compute(bytes, || self.take_all(batch));
     }
 
