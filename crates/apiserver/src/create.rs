@@ -43,6 +43,9 @@ pub(crate) async fn create(exchange: &Exchange, kind: &'static Kind, namespace: 
     let options = write_options::read(&exchange.query, "CreateOptions")?;
     let representation = negotiation::representation(&exchange.headers, Shape::One)?;
     let bytes = exchange.read(content).await?;
+    if exchange.peer.is_none() {
+        exchange.state.own_intake.creation(namespace, bytes.len()).await;
+    }
     let (value, duplicates) = body::object(kind, &exchange.headers, &bytes)?;
     let decoded = decode::object(kind, value, duplicates, options.validation)?;
     let (object, warnings) =

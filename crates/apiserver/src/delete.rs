@@ -7,6 +7,7 @@ use std::sync::Arc;
 use axum::body::Body;
 use futures::future::join_all;
 use http::{Response, StatusCode};
+use jiff::Timestamp;
 use piecework_api::{admission::priority, kinds::Kind, meta, status::Status};
 use piecework_json::Value;
 use piecework_store::{Entry, Error as StoreError, Expect, Op, Transaction};
@@ -39,26 +40,29 @@ pub(crate) struct Deleted {
     object: Value,
     /// Where `object` is only an outline: what was stored, with the revision of its removal.
     undecoded: Option<Entry>,
-    removed: bool,
+    /// None: it is still there.
+    removed_at: Option<Timestamp>,
     warnings: Vec<String>,
 }
 
 impl Deleted {
-    fn new(object: Value, removed: bool, warnings: Vec<String>) -> Self {
-        Deleted { object, undecoded: None, removed, warnings }
+    fn new(object: Value, removed_at: Option<Timestamp>, warnings: Vec<String>) -> Self {
+        Deleted { object, undecoded: None, removed_at, warnings }
     }
 
     fn shown(&self, exchange: &Exchange, kind: &Kind, representation: Representation) -> Outcome<Content> {
-        let now = exchange.state.now();
         let is_json = || negotiation::encoding_of(&exchange.headers, representation.kind().unwrap_or(kind.kind)) == Encoding::Json;
-        let written =
-            self.undecoded.as_ref().filter(|_| is_json()).and_then(|entry| undecoded::last_state(kind, entry, entry.mod_revision, now));
+        let written = self
+            .undecoded
+            .as_ref()
+            .filter(|_| is_json())
+            .and_then(|entry| undecoded::last_state(kind, entry, entry.mod_revision, self.removed_at?));
         if let Some(content) = written.and_then(|object| render::written(object, representation)) {
             return Ok(content);
         }
         let mut object = self.undecoded.as_ref().map_or_else(|| Ok(self.object.clone()), |entry| keys::decode(kind, entry))?;
-        if self.removed {
-            deletion::mark_removed(kind, &mut object, now);
+        if let Some(removed_at) = self.removed_at {
+            deletion::mark_removed(kind, &mut object, removed_at);
         }
         Ok(render::one(&exchange.state, kind, object, representation, &exchange.query)?.into())
     }
@@ -70,13 +74,13 @@ pub(crate) async fn delete(exchange: &Exchange, path: &ResourcePath, name: &str,
     let bytes = exchange.read(content).await?;
     let options = delete_options::read(&exchange.headers, &exchange.query, &bytes)?;
     let deleted = remove(&exchange.state, &exchange.caller, kind, path.namespace.as_deref(), name, &options).await?;
-    let answer = if deleted.removed && !kind.delete_returns_object {
+    let answer = if deleted.removed_at.is_some() && !kind.delete_returns_object {
         let status = Status::success(kind, name, meta::uid(&deleted.object));
         Answer::ok(piecework_json::to_value(status).map_err(|error| Status::internal(error.to_string()))?)
     } else {
         Answer::ok(deleted.shown(exchange, kind, representation)?)
     };
-    let pending = !deleted.removed && options.orphan_dependents == Some(false);
+    let pending = deleted.removed_at.is_none() && options.orphan_dependents == Some(false);
     let code = if pending { StatusCode::ACCEPTED } else { StatusCode::OK };
     Ok(Answer { code, ..answer }.warned(deleted.warnings))
 }
@@ -141,12 +145,12 @@ pub(crate) async fn remove(
         check_preconditions(kind, name, options, &object)?;
         let (plan, warnings) = deletion::plan(kind, &object, options, state.now());
         let (mut after, removed) = match plan {
-            Plan::Keep => return Ok(Deleted::new(object, false, warnings)),
+            Plan::Keep => return Ok(Deleted::new(object, None, warnings)),
             Plan::Remove => (object, true),
             Plan::Store(marked) => (marked, false),
         };
         if options.dry_run {
-            return Ok(Deleted::new(after, removed, warnings));
+            return Ok(Deleted::new(after, removed.then(|| state.now()), warnings));
         }
         let expect = Expect::Revision(current.mod_revision);
         let op = if removed {
@@ -159,7 +163,7 @@ pub(crate) async fn remove(
         match charge.commit(&*state.store, Transaction { ops: vec![op], relaxed: keys::relaxed(kind) }).await {
             Ok(committed) => {
                 keys::set_revision(&mut after, committed.revision);
-                return Ok(Deleted::new(after, removed, warnings));
+                return Ok(Deleted::new(after, removed.then(|| state.removed_at(committed.revision)), warnings));
             }
             Err(StoreError::Conflict { key: other, actual }) if *other == *key => entry = actual,
             Err(StoreError::Conflict { .. }) => entry = state.store.get(&key).await?.0,
@@ -179,7 +183,7 @@ async fn remove_undecoded(state: &State, by: &Identity, kind: &Kind, entry: &Ent
     match state.store.commit(Transaction { ops: vec![op], relaxed: keys::relaxed(kind) }).await {
         Ok(committed) => {
             let undecoded = Some(Entry { mod_revision: committed.revision, ..entry.clone() });
-            Ok(Some(Deleted { object, undecoded, removed: true, warnings }))
+            Ok(Some(Deleted { object, undecoded, removed_at: Some(state.removed_at(committed.revision)), warnings }))
         }
         Err(StoreError::Conflict { .. }) => Ok(None),
         Err(error) => Err(error.into()),

@@ -61,6 +61,7 @@ mod prefilter;
 mod proxy;
 mod query;
 mod refusal_pacing;
+mod removal_times;
 mod render;
 mod request;
 mod respond;

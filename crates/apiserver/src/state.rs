@@ -28,11 +28,13 @@ use crate::{
     discovery::Documents,
     fairness::{Fairness, Place, Work},
     identifiers::Identifiers,
+    intake::OwnIntake,
     long_running::LongRunning,
     metrics::Metrics,
     node_agents::NodeAgents,
     pki::TokenKey,
     query::Query,
+    removal_times::RemovalTimes,
     static_tokens::StaticTokens,
 };
 
@@ -51,6 +53,7 @@ pub(crate) struct State {
     /// `host:port` that clients use.
     pub(crate) advertise: String,
     pub(crate) decoded: DecodedObjects,
+    pub(crate) removal_times: RemovalTimes,
     pub(crate) documents: Documents,
     pub(crate) metrics: Metrics,
     /// What else `/metrics` shows; set once, by whoever puts this process together.
@@ -69,6 +72,7 @@ pub(crate) struct State {
     pub(crate) open_files: OnceLock<usize>,
     pub(crate) node_agents: NodeAgents,
     pub(crate) fairness: Fairness,
+    pub(crate) own_intake: OwnIntake,
     pub(crate) watches: Arc<LongRunning>,
     pub(crate) streams: Arc<LongRunning>,
     pub(crate) quota_turns: Turns,
@@ -81,6 +85,11 @@ pub(crate) struct State {
 impl State {
     pub(crate) fn now(&self) -> Timestamp {
         (self.clock)()
+    }
+
+    /// When the object went that this revision has removed.
+    pub(crate) fn removed_at(&self, revision: Revision) -> Timestamp {
+        self.removal_times.of(revision, self.now())
     }
 
     /// `most`, or fewer if the process may not open `each` files for every one.

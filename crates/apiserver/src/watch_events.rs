@@ -108,7 +108,7 @@ impl EventWriter {
         if !self.options.selects_all() && !self.options.matches_text(self.kind, &previous.value)? {
             return Some(Bytes::new());
         }
-        let object = undecoded::last_state(self.kind, previous, change.revision, self.state.now())?;
+        let object = undecoded::last_state(self.kind, previous, change.revision, self.state.removed_at(change.revision))?;
         Some(object_text::event("DELETED", &object).into())
     }
 
@@ -120,7 +120,9 @@ impl EventWriter {
         Ok(match (now, matched, &change.previous) {
             (Some(decoded), true, _) => Some(("MODIFIED", decoded)),
             (Some(decoded), false, _) => Some(("ADDED", decoded)),
-            (None, true, Some(entry)) => Some(("DELETED", self.state.decoded.last(self.kind, entry, change, self.state.now())?)),
+            (None, true, Some(entry)) => {
+                Some(("DELETED", self.state.decoded.last(self.kind, entry, change, self.state.removed_at(change.revision))?))
+            }
             _ => None,
         })
     }

@@ -55,6 +55,21 @@ async fn a_pod_that_went_at_once_is_told_from_one_that_lost_its_label() {
 }
 
 #[tokio::test]
+async fn who_hears_of_a_deletion_later_is_told_its_time() {
+    let server = server().await;
+    for (name, is_decoded) in [("new", true), ("old", false)] {
+        let created = version_of(&server.post(PODS, &pod(name)).await.expect(201));
+        if !is_decoded {
+            (0..2).for_each(|_| server.api.state.decoded.age());
+        }
+        let answer = server.delete(&format!("{PODS}/{name}"), None).await.expect(200);
+        *server.now.lock().unwrap() += jiff::SignedDuration::from_secs(5);
+        let event = server.watch(&format!("{PODS}?watch=true&resourceVersion={created}")).await.next().await.unwrap();
+        assert_eq!(event["object"], answer, "{name}");
+    }
+}
+
+#[tokio::test]
 async fn selectors_look_at_the_state_before() {
     let server = server().await;
     let mut events = server.watch(&format!("{CONFIGMAPS}?watch=true&labelSelector=x%3D1")).await;
