@@ -38,6 +38,8 @@ pub(super) struct Writer {
     client: Client,
     source: EventSource,
     dropped: Arc<AtomicU64>,
+    /// Of these, by this writer since it last had a rest.
+    given_up: u64,
     folds: Folds,
     similar: Similar,
     /// Microsecond of the newest name: no two names of this writer share one.
@@ -46,12 +48,13 @@ pub(super) struct Writer {
 
 impl Writer {
     pub(super) fn new(client: Client, source: EventSource, dropped: Arc<AtomicU64>) -> Self {
-        Writer { client, source, dropped, folds: Folds::default(), similar: Similar::default(), last_named: 0 }
+        Writer { client, source, dropped, given_up: 0, folds: Folds::default(), similar: Similar::default(), last_named: 0 }
     }
 
     pub(super) fn rest(&mut self) {
         self.folds.keep_latest(super::REMEMBERED_AT_REST);
         self.similar.rest();
+        self.given_up = 0;
     }
 
     fn component(&self) -> &str {
@@ -82,8 +85,13 @@ impl Writer {
         }
     }
 
-    fn give_up(&self, note: &EventNote, cause: &str) {
+    fn give_up(&mut self, note: &EventNote, cause: &str) {
         let dropped = self.dropped.fetch_add(1, Ordering::Relaxed) + 1;
+        self.given_up += 1;
+        // A full store refuses thousands: the first is told, the second, the fourth, and so on.
+        if !self.given_up.is_power_of_two() {
+            return;
+        }
         tracing::warn!(
             component = self.component(),
             dropped,
