@@ -34,3 +34,27 @@ impl LogRemoval {
         self.waiting.is_empty() && self.under_way.is_empty()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use futures::FutureExt;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn all_go_although_one_cannot_and_the_wait_is_given_up() {
+        let logs = tempfile::tempdir().unwrap();
+        let of = |pod: &str| logs.path().join(pod);
+        for pod in ["first", "later", "kept"] {
+            std::fs::create_dir_all(of(pod).join("main")).unwrap();
+            std::fs::write(of(pod).join("main/0.log"), "a line").unwrap();
+        }
+        let mut removal = LogRemoval::default();
+        ["missing", "kept/main/0.log/no-directory", "first"].into_iter().for_each(|pod| removal.add(of(pod)));
+        assert!(removal.finish().now_or_never().is_none() && !removal.is_idle());
+        removal.add(of("later"));
+        removal.finish().await;
+        assert!(removal.is_idle());
+        assert_eq!(disk::names(logs.path().to_owned()).await, ["kept"]);
+    }
+}
