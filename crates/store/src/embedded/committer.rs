@@ -17,7 +17,7 @@ use super::group_sizes::GroupSizes;
 use super::options::{
     CHECKPOINT_BYTES, EmbeddedOptions, GROUP_BYTES, GROUP_TRANSACTIONS, RELAXED_SYNC_DELAY, RELAXED_UNSYNCED, RESERVED_REVISIONS,
 };
-use super::outage::Outage;
+use super::outage::{Failing, Outage};
 use super::staging::{Staged, Staging};
 use crate::error::Error;
 use crate::memory::SharedMemory;
@@ -117,6 +117,10 @@ impl Committer {
 
     pub(super) fn group_sizes(&self) -> Arc<GroupSizes> {
         Arc::clone(&self.group_sizes)
+    }
+
+    pub(super) fn failing(&self) -> Failing {
+        self.outage.failing.clone()
     }
 
     /// Works until told to close, or until every handle is gone.

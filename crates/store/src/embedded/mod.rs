@@ -45,6 +45,7 @@ use database::Database;
 use directory_lock::DirectoryLock;
 use group_sizes::GroupSizes;
 use log_room::LogRoom;
+use outage::Failing;
 use past::{PastChanges, PastOfPage};
 
 /// Name of the database file inside the store's directory.
@@ -56,6 +57,7 @@ pub struct EmbeddedStore {
     /// Dropped (and so closed) before the lock is released.
     commits: CommitPath,
     group_sizes: Arc<GroupSizes>,
+    failing: Failing,
     directory: PathBuf,
     _lock: DirectoryLock,
 }
@@ -81,6 +83,7 @@ impl EmbeddedStore {
         Ok(Arc::new(EmbeddedStore {
             memory,
             group_sizes: committer.group_sizes(),
+            failing: committer.failing(),
             commits: CommitPath::start(committer, mode)?,
             directory: directory.to_path_buf(),
             _lock: lock,
@@ -163,6 +166,6 @@ impl Store for EmbeddedStore {
     }
 
     fn metrics(&self) -> String {
-        self.group_sizes.text()
+        self.group_sizes.text() + &self.failing.text()
     }
 }

@@ -1,14 +1,34 @@
-//! What the log says while nothing can be written, as on a full disk.
+//! What the log and the metrics say while nothing can be written, as on a full disk.
 //!
 //! In: what became of each write. Out: a line for each new fault, and one when it is over. Never: the same line again for every try: there
 //! are ten in a second, for days.
 
+use std::sync::{
+    Arc,
+    atomic::{AtomicBool, Ordering},
+};
+
 use crate::error::Error;
+
+const NAME: &str = "piecework_store_writes_failing";
+
+/// Whether the last write has failed, for other threads.
+#[derive(Debug, Default, Clone)]
+pub(super) struct Failing(Arc<AtomicBool>);
+
+impl Failing {
+    /// In the Prometheus text format.
+    pub(super) fn text(&self) -> String {
+        let value = u8::from(self.0.load(Ordering::Relaxed));
+        format!("# HELP {NAME} 1 while the disk refuses writes.\n# TYPE {NAME} gauge\n{NAME} {value}\n")
+    }
+}
 
 #[derive(Debug, Default)]
 pub(super) struct Outage {
     /// The fault that was told last; None: writes work.
     told: Option<String>,
+    pub(super) failing: Failing,
 }
 
 impl Outage {
@@ -16,6 +36,7 @@ impl Outage {
         if !self.is_news(written) {
             return;
         }
+        self.failing.0.store(written.is_err(), Ordering::Relaxed);
         match &self.told {
             Some(fault) => tracing::error!("nothing can be written: {fault}"),
             None => tracing::info!("writes work again"),
