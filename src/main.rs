@@ -10,6 +10,7 @@ mod bench;
 mod blocking_threads;
 mod containers;
 mod controllers_only;
+mod crash_point;
 mod data_directory;
 mod ephemeral;
 mod house;
@@ -41,8 +42,9 @@ use std::{
 
 use clap::Parser;
 use piecework_causes::with_causes;
+use tracing_subscriber::{layer::SubscriberExt, util::SubscriberInitExt};
 
-use crate::{arguments::Command, log_queue::LogQueue};
+use crate::{arguments::Command, crash_point::CrashPoint, log_queue::LogQueue};
 
 /// How long work that blocks may go on when everything else has ended.
 const LAST_WORK_TIMEOUT: Duration = Duration::from_secs(10);
@@ -148,5 +150,9 @@ fn init_tracing(verbose: u8, log: LogQueue) {
     let ansi = std::io::stderr().is_terminal();
     let subscriber = tracing_subscriber::fmt().with_env_filter(filter).with_writer(move || log.clone()).with_ansi(ansi).with_target(false);
     // Standard error may be a full disk, or a pipe that nobody reads any more: to tell that there would end the program.
-    subscriber.log_internal_errors(false).init();
+    let subscriber = subscriber.log_internal_errors(false).finish();
+    match CrashPoint::from_environment() {
+        Some(point) => subscriber.with(point).init(),
+        None => subscriber.init(),
+    }
 }

@@ -63,6 +63,33 @@ fn an_unusable_data_directory_is_one_line() {
 }
 
 #[test]
+fn a_store_of_a_newer_version_is_one_line_and_stays_as_it_is() {
+    let directory = tempfile::tempdir().unwrap();
+    let data = directory.path().join("data");
+    Server::start_in(&data, &["--no-agent"]).stop();
+    let file = data.join("store").join(piecework_store::DATABASE_FILE);
+    let mut bytes = fs::read(&file).unwrap();
+    // `user_version` in the header of an SQLite file.
+    bytes[60..64].copy_from_slice(&99_u32.to_be_bytes());
+    fs::write(&file, &bytes).unwrap();
+    let said = refusal(&["--data-dir", data.to_str().unwrap(), "--listen", "127.0.0.1:0", "--no-agent"], None);
+    assert!(said.contains("newer piecework") && said.contains("99"), "{said}");
+    assert!(fs::read(&file).unwrap() == bytes);
+}
+
+#[test]
+fn a_read_only_data_directory_is_one_line() {
+    let directory = tempfile::tempdir().unwrap();
+    let data = directory.path().join("data");
+    Server::start_in(&data, &["--no-agent"]).stop();
+    let script = r#"mount --bind -o ro "$1" "$1" && exec "$0" server --listen 127.0.0.1:0 --data-dir "$1""#;
+    let output = Command::new("unshare").args(["--mount", "sh", "-c", script, PIECEWORK]).arg(&data).output().unwrap();
+    let said = String::from_utf8_lossy(&output.stderr);
+    assert!(!output.status.success() && said.trim().lines().count() == 1, "{said}");
+    assert!(said.contains("Read-only file system") && said.contains(data.to_str().unwrap()), "{said}");
+}
+
+#[test]
 fn a_data_directory_in_use_is_one_line() {
     let directory = tempfile::tempdir().unwrap();
     let data = directory.path().join("data");

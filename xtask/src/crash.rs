@@ -9,7 +9,7 @@ use std::{path::PathBuf, process::Command, time::Duration};
 
 use anyhow::{Context, Result, ensure};
 use clap::Args;
-use piecework_crash::{Options, soak};
+use piecework_crash::{Agent, Options, soak};
 
 /// The development build of this checkout.
 const PROGRAM: &str = "target/debug/piecework";
@@ -21,6 +21,9 @@ pub struct CrashOptions {
     /// How often something is killed.
     #[arg(long, value_name = "N", default_value_t = 30)]
     rounds: u32,
+    /// The node agent is a process of its own, and either it or the server is killed.
+    #[arg(long)]
+    agent_apart: bool,
     #[command(flatten)]
     story: StoryOptions,
 }
@@ -53,7 +56,8 @@ struct Story {
 
 pub fn crash(options: CrashOptions) -> Result<()> {
     let story = prepare(options.story)?;
-    let run = piecework_crash::run(story.options.clone(), options.rounds, |summary| {
+    let agent = if options.agent_apart { Agent::Apart } else { Agent::InServer };
+    let run = piecework_crash::run(story.options.clone(), agent, options.rounds, |summary| {
         if summary.rounds.is_multiple_of(10) {
             println!("{summary}");
         }

@@ -51,8 +51,35 @@ pub fn evidence(directory: &Path) -> Result<BTreeMap<String, Evidence>> {
 }
 
 pub fn has_ended(job: &Job) -> bool {
+    is(job, "Complete") || is(job, "Failed")
+}
+
+/// Whether it is suspended, and none of its Pods runs any more.
+pub fn rests(job: &Job) -> bool {
+    let running = job.status.as_ref().map(|status| status.active.unwrap_or(0) + status.terminating.unwrap_or(0));
+    is(job, "Suspended") && running == Some(0)
+}
+
+fn is(job: &Job, what: &str) -> bool {
     let conditions = job.status.as_ref().and_then(|status| status.conditions.as_deref()).unwrap_or_default();
-    conditions.iter().any(|condition| ["Complete", "Failed"].contains(&condition.type_.as_str()) && condition.status == "True")
+    conditions.iter().any(|condition| condition.type_ == what && condition.status == "True")
+}
+
+/// It has ended as its shape must. `lost`: how many of its Pods had a shim that was killed; each may be one more failure.
+pub fn outcome(job: &Job, shape: Shape, lost: i32) -> Result<()> {
+    let (condition, successes, failures) = match shape {
+        Shape::Plain => ("Complete", 4..=4, 0..=lost),
+        // Two losses use up the tries of an index.
+        Shape::Indexed => ("Failed", 3 - lost / 2..=3, 2..=2 + lost),
+        Shape::Retried => ("Complete", 2..=2, 1..=1 + lost),
+        Shape::Restarted => ("Complete", 1..=1, 0..=lost),
+        Shape::Endless => anyhow::bail!("it has ended"),
+    };
+    let status = job.status.clone().unwrap_or_default();
+    let is_right =
+        is(job, condition) && successes.contains(&status.succeeded.unwrap_or(0)) && failures.contains(&status.failed.unwrap_or(0));
+    ensure!(is_right, "it should be {condition}, with {successes:?} successes and {failures:?} failures");
+    Ok(())
 }
 
 /// Every Pod is there, has ended and is counted once.

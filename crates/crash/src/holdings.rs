@@ -11,7 +11,7 @@ use serde::Serialize;
 /// History is kept for ten minutes, so the store grows for that long at least.
 pub const SHORTEST: Duration = Duration::from_secs(1200);
 /// By how much the last quarter may exceed the one before.
-const TOLERANCE: f64 = 1.1;
+const TOLERANCE: f64 = 1.02;
 
 #[derive(Debug, Clone, Copy, PartialEq, Serialize)]
 pub struct Sample {
@@ -27,9 +27,9 @@ pub struct Sample {
 /// A name, how to read it, and what may come and go whatever happened before.
 type Quantity = (&'static str, fn(&Sample) -> f64, f64);
 const QUANTITIES: [Quantity; 4] = [
-    ("MiB of memory", |sample| sample.memory, 8.0),
-    ("file descriptors", |sample| sample.descriptors, 32.0),
-    ("threads", |sample| sample.threads, 16.0),
+    ("MiB of memory", |sample| sample.memory, 4.0),
+    ("file descriptors", |sample| sample.descriptors, 16.0),
+    ("threads", |sample| sample.threads, 8.0),
     ("MiB of store", |sample| sample.store, 8.0),
 ];
 

@@ -2,7 +2,7 @@
 //!
 //! In: its data directory. Out: an error with a line for each thing that should not be there. Never: changes anything.
 
-use std::{fs, path::Path};
+use std::{fs, path::Path, process::Command};
 
 use anyhow::{Result, ensure};
 use piecework_runtime::linux::{directories::Directories, traces};
@@ -14,6 +14,9 @@ const OF_PODS: &[&str] = &["runtime/live", "runtime/intents", "runtime/roots", "
 pub fn none(data: &Path) -> Result<()> {
     let directories = Directories::new(fs::canonicalize(data.join("runtime"))?);
     let mut found = traces::of(&directories);
+    // Where there is no `nft`, the server has made no table.
+    let tables = Command::new("nft").args(["list", "tables"]).output().map(|output| output.stdout).unwrap_or_default();
+    found.extend(String::from_utf8_lossy(&tables).lines().filter(|line| line.contains(&directories.nft_table())).map(str::to_owned));
     for name in OF_PODS {
         let entries = fs::read_dir(data.join(name)).into_iter().flatten().flatten();
         found.extend(entries.map(|entry| entry.path().display().to_string()));

@@ -4,15 +4,16 @@
 
 use std::time::Duration;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Result, ensure};
 use tokio::time::Instant;
 
 use crate::{
-    Options, Work, audit,
+    Agent, Options, Work, audit,
     cron_jobs::CronJobs,
-    holdings, remains,
-    server::{self, Server},
-    user::{self, STUCK, User},
+    holdings,
+    process::Launcher,
+    remains,
+    user::{self, User},
 };
 
 pub use holdings::{SHORTEST, Sample};
@@ -23,11 +24,12 @@ const PERIOD: Duration = Duration::from_secs(10);
 /// `tell` hears of each sample. Whether anything grows is judged when `time` is `SHORTEST` at least.
 pub async fn run(options: &Options, time: Duration, mut tell: impl FnMut(&Sample)) -> Result<Work> {
     let mut user = User::new(options)?;
-    server::import(options)?;
-    let mut server = Server::spawn(options, None)?;
-    let client = tokio::time::timeout(STUCK, server.ready()).await.context("the server does not become ready")??;
+    let launcher = Launcher::new(options, Agent::InServer)?;
+    let mut server = launcher.server([])?;
+    server.ready().await?;
+    let client = launcher.client().await?;
     let mut cron_jobs = CronJobs::begin(&client).await?;
-    let pid = server.pid().context("the server runs")?;
+    let pid = server.pid()?;
     let mut samples = Vec::new();
     let begun = Instant::now();
     let worked = async {
@@ -35,7 +37,7 @@ pub async fn run(options: &Options, time: Duration, mut tell: impl FnMut(&Sample
             cron_jobs.look(&mut user.random).await?;
             user.work(&client, Some(Instant::now() + PERIOD)).await?;
             user.compare(&client).await?;
-            let sample = holdings::look(pid, &server::data(options), begun.elapsed())?;
+            let sample = holdings::look(pid, &options.data(), begun.elapsed())?;
             tell(&sample);
             samples.push(sample);
         }
@@ -49,7 +51,7 @@ pub async fn run(options: &Options, time: Duration, mut tell: impl FnMut(&Sample
     cleared?;
     server.stop().await?;
     audit::starts(&user.evidence)?;
-    remains::none(&server::data(options))?;
+    remains::none(&options.data())?;
     let grown = holdings::growth(&samples);
     ensure!(time < SHORTEST || grown.is_empty(), "the server holds more and more: {}", grown.join("; "));
     Ok(user.done)

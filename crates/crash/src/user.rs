@@ -1,4 +1,4 @@
-//! What a user does: creates Jobs of every shape, writes into a ConfigMap, audits what has ended and deletes it.
+//! What a user does: creates Jobs of every shape, writes into a ConfigMap, suspends, audits what has ended and deletes it.
 //!
 //! In: a client of a server that may die at any moment. Out: what was done, or the first broken law. Never: forgets what was acknowledged.
 
@@ -130,7 +130,7 @@ impl User {
         self.ledger.jobs.retain(|name, entry| entry.deletion != Deletion::Acknowledged || there.contains(name));
         let runs_for_ever = |job: &Job| {
             let entry = job.metadata.name.as_ref().and_then(|name| self.ledger.jobs.get(name));
-            entry.is_some_and(|entry| entry.shape == Shape::Endless) && runs(job)
+            entry.is_some_and(|entry| entry.shape == Shape::Endless) && runs(job) && !is_suspended(job)
         };
         // No news would come if these were left to chance.
         let all_go = last || list.items.iter().all(runs_for_ever);
@@ -142,7 +142,17 @@ impl User {
                 self.audit(client, job, entry.shape)
                     .await
                     .with_context(|| format!("{:?} Job {name}: {}", entry.shape, json!(job.status)))?;
+            } else if is_suspended(job) {
+                if !audit::rests(job) {
+                    continue;
+                }
             } else if entry.shape != Shape::Endless || !(all_go || runs(job) && self.random.random_bool(0.5)) {
+                continue;
+            } else if self.random.random_bool(0.5) {
+                // So the controller has Pods to delete.
+                api.patch(&name, &PatchParams::default(), &Patch::Merge(json!({"spec": {"suspend": true}}))).await?;
+                self.done.writes += 1;
+                busy = true;
                 continue;
             }
             self.delete(&api, &name).await?;
@@ -172,6 +182,8 @@ impl User {
         let pods = api.list(&ListParams::default().labels(&format!("batch.kubernetes.io/controller-uid={uid}"))).await?.items;
         let evidence = audit::evidence(&audit::directory(&self.evidence, shape, &uid))?;
         audit::count(job, &pods, &evidence)?;
+        let lost = pods.iter().filter(|pod| pod.metadata.uid.as_ref().is_some_and(|uid| self.lost.contains(uid)));
+        audit::outcome(job, shape, lost.count().try_into()?)?;
         for pod in &pods {
             let name = pod.metadata.name.clone().unwrap_or_default();
             let uid = pod.metadata.uid.clone().unwrap_or_default();
@@ -202,6 +214,10 @@ impl User {
         }
         Ok(())
     }
+}
+
+fn is_suspended(job: &Job) -> bool {
+    job.spec.as_ref().is_some_and(|spec| spec.suspend == Some(true))
 }
 
 fn runs(job: &Job) -> bool {

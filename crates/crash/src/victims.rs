@@ -1,6 +1,6 @@
-//! Who can be killed: the server, its spawner, the shims of its containers.
+//! Who can be killed beside server and agent: the spawner, the shims of containers.
 //!
-//! In: the data directory and the server's process. Out: processes killed. Never: a process of anybody else.
+//! In: the node's data directory and its agent's process. Out: processes killed. Never: a process of anybody else.
 
 use std::{
     collections::BTreeSet,
@@ -42,9 +42,9 @@ fn claims(data: &Path) -> impl Iterator<Item = (String, ProcessIdentity)> {
 }
 
 /// Kills the process that shims are forked from; whether there was one.
-pub fn kill_spawner(server: u32) -> Result<bool> {
+pub fn kill_spawner(parent: u32) -> Result<bool> {
     let children = |task: &fs::DirEntry| fs::read_to_string(task.path().join("children")).unwrap_or_default();
-    let tasks: String = fs::read_dir(format!("/proc/{server}/task"))?.flatten().map(|task| children(&task)).collect();
+    let tasks: String = fs::read_dir(format!("/proc/{parent}/task"))?.flatten().map(|task| children(&task)).collect();
     for child in tasks.split_whitespace() {
         let arguments = fs::read(format!("/proc/{child}/cmdline")).unwrap_or_default();
         if arguments.split(|byte| *byte == 0).any(|argument| argument == b"spawner") {

@@ -20,7 +20,7 @@ pub enum Shape {
     Retried,
     /// The container fails once and is started again in its Pod.
     Restarted,
-    /// Runs until it is deleted.
+    /// Runs until it is suspended or deleted.
     Endless,
 }
 

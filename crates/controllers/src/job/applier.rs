@@ -132,6 +132,17 @@ impl Applier {
     }
 }
 
+fn name_of(stage: &Stage) -> &'static str {
+    match stage {
+        Stage::ReleasePods(_) => "ReleasePods",
+        Stage::AdoptPods(_) => "AdoptPods",
+        Stage::DeletePods { .. } => "DeletePods",
+        Stage::WriteStatus(_) => "WriteStatus",
+        Stage::RemoveFinalizers(_) => "RemoveFinalizers",
+        Stage::CreatePods(_) => "CreatePods",
+    }
+}
+
 fn kind(warning: bool) -> EventType {
     if warning { EventType::Warning } else { EventType::Normal }
 }
@@ -161,6 +172,14 @@ impl Run<'_> {
     }
 
     async fn stage(&mut self, stage: Stage) -> Result<(), ApplyError> {
+        let name = name_of(&stage);
+        self.carry_out(stage).await?;
+        // The crash driver lets servers die at these lines.
+        tracing::trace!(job = self.job.metadata.name, stage = name, "applied");
+        Ok(())
+    }
+
+    async fn carry_out(&mut self, stage: Stage) -> Result<(), ApplyError> {
         match stage {
             Stage::ReleasePods(pods) => {
                 let owner = [self.uid.clone()];

@@ -1,4 +1,4 @@
-//! What a runtime root has on the machine outside of its directory: mounts, cgroups, interfaces, packet filter, processes.
+//! What a runtime root has on the machine outside of its directory: mounts, cgroups, interfaces, processes.
 //!
 //! In: its names. Out: a line for each thing. Never: changes anything; sees what belongs to another root.
 
