@@ -53,7 +53,7 @@ fn main() {
     if fixture::has_kubernetes() {
         scripts.push((row("Kubernetes with containerd"), "kubernetes", 48));
     }
-    let mut load = Row::new("load when a round began", "", Vec::new());
+    let mut load = Row::of_load();
     for round in 0..rounds {
         load.values.push(support::load());
         let manifest = support::manifest(&format!("many-{round}"), containers, CONCURRENCY, "true");

@@ -11,16 +11,16 @@ mod support;
 use support::Row;
 
 /// Measured in every round.
-const SHORT: [&[&str]; 5] = [
+const SHORT: [&[&str]; 6] = [
     &["job", "--completions=10000"],
+    &["job", "--completions=100000"],
     &["job", "--completions=10000", "--quota"],
     &["jobs", "--jobs=10000"],
     &["job", "--completions=1000", "--parallelism=8"],
     &["job", "--completions=1000", "--parallelism=8", "--behind=5000"],
 ];
-/// Measured once: each takes minutes.
-const LONG: [&[&str]; 12] = [
-    &["job", "--completions=100000"],
+/// Measured once, unless `BENCH_LONG_ROUNDS` asks for more: together they take three quarters of an hour.
+const LONG: [&[&str]; 11] = [
     &["job", "--completions=1000000"],
     &["footprint", "--jobs=100000", "--nodes=1"],
     &["overload"],
@@ -37,18 +37,25 @@ const LONG: [&[&str]; 12] = [
 ];
 
 fn main() {
-    let rounds = (0..support::setting("BENCH_ROUNDS", 5)).flat_map(|_| SHORT);
-    let mut rows: Vec<Row> = Vec::new();
-    for arguments in rounds.chain(LONG) {
+    let short = (0..support::setting("BENCH_ROUNDS", 5)).flat_map(|_| SHORT);
+    let long = (0..support::setting("BENCH_LONG_ROUNDS", 1)).flat_map(|_| LONG);
+    let (mut rows, mut load) = (Vec::<Row>::new(), Row::of_load());
+    for arguments in short.chain(long) {
+        load.values.push(support::load());
         println!("piecework bench {}, at load {}", arguments.join(" "), support::load());
         for measured in support::piecework_bench(arguments) {
             // At once: a later one that fails must not take an hour of figures with it.
             println!("    {}: {:.2?} {}", measured.name, measured.values, measured.unit);
-            match rows.iter_mut().find(|row| row.name == measured.name) {
-                Some(row) => row.values.extend(measured.values),
-                None => rows.push(measured),
-            }
+            measured.add_to(&mut rows);
         }
     }
+    let of = |completions: u32, what: &str| {
+        let name = format!("one Indexed Job, {completions} completions, parallelism 500: {what}");
+        rows.iter().find(|row| row.name == name)
+    };
+    let mut ratios = Vec::from_iter(of(100_000, "rate").zip(of(10_000, "rate")).map(|(large, small)| large.times(small)));
+    let cost = "processor time for each Pod";
+    ratios.extend(of(1_000_000, cost).zip(of(10_000, cost)).map(|(large, small)| large.times_median(small)));
+    rows.extend(ratios.into_iter().chain([load]));
     support::report("jobs", "Jobs on simulated nodes: durable, over the real API", &rows);
 }

@@ -33,11 +33,12 @@ fn main() {
     if !fixture::has_kubernetes() {
         return;
     }
-    let mut rows = Vec::new();
+    let (mut rows, mut load) = (Vec::new(), Row::of_load());
     for (what, arguments, count) in MEASUREMENTS {
         let (mut ours, mut theirs) = (Side::new(what, "piecework"), Side::new(what, "Kubernetes"));
         for _ in 0..support::setting("BENCH_ROUNDS", 5) {
             println!("{what}, at load {}", support::load());
+            load.values.push(support::load());
             let directory = tempfile::tempdir().unwrap();
             let mut server = fixture::Server::start_in(&directory.path().join("data"), &["--no-agent"]);
             ours.measure(&server.kubeconfig(), &[server.pid().unsigned_abs()], &arguments, count);
@@ -47,6 +48,7 @@ fn main() {
         }
         rows.extend([ours.rate.times(&theirs.rate), ours.rate, theirs.rate, ours.time, theirs.time, ours.memory, theirs.memory]);
     }
+    rows.push(load);
     support::report("kubernetes", "control planes with simulated nodes, in turn; time and memory are those of the servers alone", &rows);
 }
 

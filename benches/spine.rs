@@ -11,6 +11,7 @@ use std::{
     fs,
     path::Path,
     process::Command,
+    thread,
     time::{Duration, Instant},
 };
 
@@ -25,6 +26,8 @@ use kube::{Api, api::LogParams};
 use support::Row;
 
 const STARTS: usize = 10;
+/// Rounds of latencies and idleness.
+const SERVERS: usize = 5;
 const JOBS: usize = 300;
 /// Jobs before the ones that count: they warm the caches.
 const FIRST: usize = 3;
@@ -39,28 +42,42 @@ fn main() {
     }
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     let mut rows = vec![Row::new("server start to ready", "ms", server_starts())];
-    let server = Server::start();
-    rows.extend(idle(&server, "idle server, just started"));
-    let jobs = runtime.block_on(support::connect(&server));
-    let to_complete = |name: &str| runtime.block_on(support::job(&jobs, support::manifest(name, 1, 1, "true"), async {}));
-    rows.extend(latencies("one-Pod `true` Job, create to Complete", to_complete));
-    rows.extend(latencies("one-Pod `echo` Job, create to its first output", |name| runtime.block_on(to_first_output(&jobs, name))));
-    rows.extend(idle(&server, "idle server, after those Jobs"));
-    // In the first minute it has cleared up after them.
-    rows.extend(idle(&server, "idle server, in the second minute after them"));
-    drop(server);
+    // Servers that are idle do not disturb one that works, so their minutes overlap.
+    let servers = std::array::from_fn::<_, SERVERS, _>(|_| Server::start());
+    let processes = servers.each_ref().map(|server| server.pid().unsigned_abs());
+    let mut load = Row::of_load();
+    let before = processes.map(|process| thread::spawn(move || idle(process, "idle server, just started")));
+    before.into_iter().flat_map(|waits| waits.join().unwrap()).for_each(|row| row.add_to(&mut rows));
+    let mut after = Vec::new();
+    for (server, process) in servers.iter().zip(processes) {
+        load.values.push(support::load());
+        let jobs = runtime.block_on(support::connect(server));
+        let to_complete = |name: &str| runtime.block_on(support::job(&jobs, support::manifest(name, 1, 1, "true"), async {}));
+        let to_output = |name: &str| runtime.block_on(to_first_output(&jobs, name));
+        let times = [
+            latencies("one-Pod `true` Job, create to Complete", to_complete),
+            latencies("one-Pod `echo` Job, create to its first output", to_output),
+        ];
+        times.into_iter().flatten().for_each(|row| row.add_to(&mut rows));
+        // In the first minute it clears up after them.
+        let minutes = ["idle server, after those Jobs", "idle server, in the second minute after them"];
+        after.push(thread::spawn(move || minutes.map(|name| idle(process, name))));
+    }
+    after.into_iter().flat_map(|waits| waits.join().unwrap()).flatten().for_each(|row| row.add_to(&mut rows));
+    drop(servers);
     rows.push(Row::new("`piecework run` of a `true` Job, exec to exit", "ms", runs()));
     rows.push(Row::new(format!("restart with {OBJECTS} objects of 2 KiB, to ready"), "ms", runtime.block_on(restarts())));
+    rows.push(load);
     support::report("spine", "one server on its own", &rows);
 }
 
-/// `seconds`: of one Job of that name.
+/// The median, and the 99th of a hundred. `seconds`: of one Job of that name.
 fn latencies(what: &str, seconds: impl Fn(&str) -> f64) -> [Row; 2] {
     let mut times: Vec<f64> = (0..JOBS + FIRST).map(|number| seconds(&format!("one-{number}")) * 1000.0).collect();
     times.drain(..FIRST);
     times.sort_by(f64::total_cmp);
-    let slow = times[times.len() * 99 / 100];
-    [Row::new(what, "ms", times), Row::new(format!("{what}: 99 of a hundred are faster"), "ms", vec![slow])]
+    let (middle, slow) = (times[times.len() / 2], times[times.len() * 99 / 100]);
+    [Row::new(what, "ms", vec![middle]), Row::new(format!("{what}: 99 of a hundred are faster"), "ms", vec![slow])]
 }
 
 /// Seconds until a container's first line has reached its log: its first instruction was before that.
@@ -116,10 +133,9 @@ fn server_starts() -> Vec<f64> {
 }
 
 /// Resident memory and the share of one core that the server uses while nothing happens.
-fn idle(server: &Server, name: &str) -> [Row; 2] {
-    let process = server.pid().unsigned_abs();
+fn idle(process: u32, name: &str) -> [Row; 2] {
     let before = support::processor_seconds(process);
-    std::thread::sleep(IDLE_WINDOW);
+    thread::sleep(IDLE_WINDOW);
     let cpu = (support::processor_seconds(process) - before) / IDLE_WINDOW.as_secs_f64() * 100.0;
     [
         Row::new(format!("{name}: resident"), "MiB", vec![support::mebibytes(process, "VmRSS")]),

@@ -56,14 +56,17 @@ fn main() {
     let mut store = row("into our store alone");
     let mut etcd = row("into etcd, over gRPC without TLS");
     let mut etcd_with_tls = row("into etcd, over gRPC with TLS");
+    let mut load = Row::of_load();
     for _ in 0..ROUNDS {
+        load.values.push(support::load());
         api_server.values.push(through_api_server());
         store.values.push(runtime.block_on(into_store()));
         etcd.values.push(runtime.block_on(into_etcd(false)));
         etcd_with_tls.values.push(runtime.block_on(into_etcd(true)));
     }
     let what = format!("durable writes of {BYTES} bytes by {WRITERS} writers, {ROUNDS} rounds of {WRITES}, in turn");
-    let rows = [api_server.times(&etcd), api_server.times(&etcd_with_tls), store.times(&etcd), api_server, store, etcd, etcd_with_tls];
+    let rows =
+        [api_server.times(&etcd), api_server.times(&etcd_with_tls), store.times(&etcd), api_server, store, etcd, etcd_with_tls, load];
     support::report("writes", &what, &rows);
 }
 

@@ -94,10 +94,28 @@ impl Row {
         Row { name: name.into(), unit: unit.into(), values }
     }
 
+    /// As one more round of the row with its name.
+    pub fn add_to(self, rows: &mut Vec<Row>) {
+        match rows.iter_mut().find(|row| row.name == self.name) {
+            Some(row) => row.values.extend(self.values),
+            None => rows.push(self),
+        }
+    }
+
     /// Round by round, how often this one's value holds the other's.
     pub fn times(&self, other: &Row) -> Self {
         let values = self.values.iter().zip(&other.values).map(|(ours, theirs)| ours / theirs).collect();
         Row { name: format!("  {} / {}", self.name, other.name), unit: "x".into(), values }
+    }
+
+    /// The same where the two were not measured in turn.
+    pub fn times_median(&self, other: &Row) -> Self {
+        self.times(&Row::new(&other.name, &other.unit, vec![median(&other.values); self.values.len()]))
+    }
+
+    /// For `load` before each round.
+    pub fn of_load() -> Self {
+        Row::new("load when a round began", "", Vec::new())
     }
 }
 

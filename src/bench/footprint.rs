@@ -1,6 +1,6 @@
 //! What a server holds when it has nothing to do: before any work, and after many finished Jobs were deleted.
 //!
-//! In: a fleet that has just started. Out: resident memory, the store's size. Never: a figure while a Job or a Pod is left.
+//! In: a fleet that has just started. Out: resident memory, processor time, the store's size. Never: a figure while a Job or a Pod is left.
 
 use std::time::Duration;
 
@@ -18,6 +18,7 @@ use super::{
     jobs,
     report::{Figure, resident_mebibytes},
 };
+use crate::idle_memory::processor_time;
 
 /// After so long without work a server counts as idle.
 const REST: Duration = Duration::from_secs(60);
@@ -25,29 +26,50 @@ const REST: Duration = Duration::from_secs(60);
 const DELETED_AT_ONCE: u32 = 2000;
 
 pub async fn run(fleet: &Fleet, options: &JobsOptions) -> anyhow::Result<Vec<Figure>> {
-    sleep(REST).await;
     let what = format!("{} finished Jobs deleted", options.jobs);
-    let before = memory(&what, "before them, server and simulated nodes");
+    let before = Idle::after(REST).await;
     let mut figures = jobs::many(fleet, options).await?;
     let begun = Instant::now();
     delete_all(fleet.client().await?).await?;
-    let deleted = begun.elapsed();
-    figures.push(Figure::new(format!("{what}: until their Pods are gone"), deleted.as_secs_f64(), "s"));
-    figures.extend(before);
-    for (pause, when) in [(REST, "a minute later"), (HISTORY_AGE, "when their history is forgotten")] {
-        sleep(pause).await;
-        figures.extend(memory(&what, when));
+    figures.push(Figure::new(format!("{what}: until their Pods are gone"), begun.elapsed().as_secs_f64(), "s"));
+    figures.extend(before.figures(&what, "before them, server and simulated nodes"));
+    for (pause, when) in [(REST, "a minute later"), (HISTORY_AGE, "when their history is forgotten"), (REST, "a minute after that")] {
+        let after = Idle::after(pause).await;
+        figures.extend(after.figures(&what, when));
+        figures.push(Figure::new(format!("{what}: memory {when} / before them"), after.memory / before.memory, "x"));
         figures.extend(fleet.store_mebibytes().map(|size| Figure::new(format!("{what}: the store's file {when}"), size, "MiB")));
     }
     Ok(figures)
 }
 
-/// All of it, and without the program's code, of which the kernel maps more on one day than on another.
-fn memory(what: &str, when: &str) -> [Figure; 2] {
-    // This thread was the clients', and is none of those that do this by themselves.
-    crate::allocator::collect();
-    [("memory", "VmRSS"), ("memory without code", "RssAnon")]
-        .map(|(name, field)| Figure::new(format!("{what}: {name} {when}"), resident_mebibytes(field), "MiB"))
+/// This process after a time without requests.
+struct Idle {
+    /// Percent of one core in that time.
+    processor: f64,
+    /// MiB.
+    memory: f64,
+    /// The kernel maps more of the program's code on one day than on another.
+    memory_without_code: f64,
+}
+
+impl Idle {
+    async fn after(pause: Duration) -> Self {
+        let used = || processor_time().unwrap_or_default();
+        let before = used();
+        sleep(pause).await;
+        let processor = used().saturating_sub(before).div_duration_f64(pause) * 100.0;
+        // This thread was the clients', and is none of those that do this by themselves.
+        crate::allocator::collect();
+        Idle { processor, memory: resident_mebibytes("VmRSS"), memory_without_code: resident_mebibytes("RssAnon") }
+    }
+
+    fn figures(&self, what: &str, when: &str) -> [Figure; 3] {
+        [
+            Figure::new(format!("{what}: memory {when}"), self.memory, "MiB"),
+            Figure::new(format!("{what}: memory without code {when}"), self.memory_without_code, "MiB"),
+            Figure::new(format!("{what}: processor, up to the figures {when}"), self.processor, "% of a core"),
+        ]
+    }
 }
 
 async fn delete_all(client: kube::Client) -> anyhow::Result<()> {

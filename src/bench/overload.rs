@@ -1,8 +1,8 @@
 //! Clients that create, read or watch as fast as they can, and what others notice of it.
 //!
 //! In: a fleet with nodes. Out: how long one request and one Job of somebody else take meanwhile, how many requests got through and how
-//! many were put off, memory. Never: a figure of a run in which a node was lost or an acknowledged object is missing: that is an
-//! error.
+//! many were put off, memory, heartbeats. Never: a figure of a run in which a node was lost or an acknowledged object is missing: that is
+//! an error.
 
 use std::{collections::BTreeMap, fmt::Debug, time::Duration};
 
@@ -16,6 +16,7 @@ use hyper_util::{
 };
 use k8s_openapi::api::{
     batch::v1::Job,
+    coordination::v1::Lease,
     core::v1::{ConfigMap, EnvVar, Namespace, Node, Volume},
 };
 use kube::{
@@ -23,6 +24,7 @@ use kube::{
     api::{ListParams, PostParams},
     client::ConfigExt,
 };
+use piecework_client::clock::{Clock, SystemClock};
 use serde::{Serialize, de::DeserializeOwned};
 use tokio::{task::JoinSet, time::Instant};
 use tower::ServiceBuilder;
@@ -42,6 +44,8 @@ const BYTES: usize = 1024;
 const LISTED: usize = 10_000;
 /// Of these, how many are created at the same time.
 const PREPARED_AT_ONCE: usize = 32;
+/// Between two reads of somebody else.
+const READ_INTERVAL: Duration = Duration::from_millis(20);
 /// Of a large Job.
 const VARIABLES: usize = 10_000;
 /// Of a large Pod.
@@ -79,7 +83,12 @@ impl Answers {
     fn count<T>(&mut self, answer: kube::Result<T>) -> kube::Result<()> {
         match answer {
             Ok(_) => self.done += 1,
-            Err(kube::Error::Api(status)) if status.code == 429 => self.put_off += 1,
+            // One that does not say when to come back is a fault.
+            Err(kube::Error::Api(status))
+                if status.code == 429 && status.details.as_ref().is_some_and(|told| told.retry_after_seconds > 0) =>
+            {
+                self.put_off += 1;
+            }
             Err(error) => return Err(error),
         }
         Ok(())
@@ -108,7 +117,11 @@ pub async fn run(fleet: &Fleet, options: &OverloadOptions) -> anyhow::Result<Vec
             };
         }
     }
-    let (looked, worked) = tokio::join!(look(Api::all(own.clone()), end), work(Api::default_namespaced(own.clone()), end));
+    let (looked, worked, silence) = tokio::join!(
+        look(Api::all(own.clone()), end),
+        work(Api::default_namespaced(own.clone()), end),
+        longest_silence(Api::namespaced(own.clone(), "kube-node-lease"), end)
+    );
     let (mut done, mut put_off) = (0, 0);
     while let Some(task) = flood.join_next().await {
         let answers = task.context("a client")??;
@@ -136,6 +149,7 @@ pub async fn run(fleet: &Fleet, options: &OverloadOptions) -> anyhow::Result<Vec
         Figure::new(format!("{what}: somebody else's read, median"), quantile(&mut looked, 0.5), "ms"),
         Figure::new(format!("{what}: somebody else's read, 99th of a hundred"), quantile(&mut looked, 0.99), "ms"),
         Figure::new(format!("{what}: somebody else's Job, median"), quantile(&mut worked, 0.5), "ms"),
+        Figure::new(format!("{what}: oldest heartbeat of a node (one is due every 10 s)"), silence?, "s"),
         Figure::new(format!("{what}: memory more than before, at its peak"), peak - before, "MiB"),
     ])
 }
@@ -262,22 +276,36 @@ async fn watch(client: kube::Client, end: Instant) -> anyhow::Result<Answers> {
     ended.unwrap_or(Ok(())).map(|()| answers)
 }
 
-/// Reads the nodes again and again; all of them have to stay ready.
+/// Reads the nodes again and again; all of them have to stay ready. A slow read also counts for those that were due meanwhile, or a
+/// quiet end (when a limit refuses the flood) would have nearly all of them.
 async fn look(nodes: Api<Node>, end: Instant) -> anyhow::Result<Vec<f64>> {
     let mut times = Vec::new();
     while Instant::now() < end {
         let begun = Instant::now();
         let all = nodes.list(&ListParams::default()).await?;
-        times.push(begun.elapsed().as_secs_f64() * 1000.0);
+        let took = begun.elapsed();
+        times.extend(std::iter::repeat_n(took.as_secs_f64() * 1000.0, 1 + took.div_duration_f64(READ_INTERVAL) as usize));
         for node in all.items {
             let conditions = node.status.and_then(|status| status.conditions).unwrap_or_default();
             if conditions.iter().any(|condition| condition.type_ == "Ready" && condition.status != "True") {
                 bail!("node {} was lost", node.metadata.name.unwrap_or_default());
             }
         }
-        tokio::time::sleep(Duration::from_millis(20)).await;
+        tokio::time::sleep(READ_INTERVAL).await;
     }
     Ok(times)
+}
+
+/// The greatest age of a node's Lease, in seconds and to one second.
+async fn longest_silence(leases: Api<Lease>, end: Instant) -> anyhow::Result<f64> {
+    let mut longest = 0.0_f64;
+    while Instant::now() < end {
+        let asked = SystemClock.now();
+        let renewals = leases.list(&ListParams::default()).await?.into_iter().filter_map(|lease| lease.spec?.renew_time);
+        longest = renewals.map(|renewed| asked.duration_since(renewed.0).as_secs_f64()).fold(longest, f64::max);
+        tokio::time::sleep(Duration::from_secs(1)).await;
+    }
+    Ok(longest)
 }
 
 /// One Job of one Pod after the other, each to its end.
