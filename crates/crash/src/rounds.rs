@@ -37,7 +37,8 @@ enum Victim {
 }
 
 /// With the named points they take turns, so that a few dozen rounds have all of them. Agents only where they are apart.
-const VICTIMS: [Victim; 7] = [Victim::Server, Victim::Agent, Victim::Shims, Victim::Spawner, Victim::Agent, Victim::ServerTwice, Victim::ServerAndShims];
+const VICTIMS: [Victim; 7] =
+    [Victim::Server, Victim::Agent, Victim::Shims, Victim::Spawner, Victim::Agent, Victim::ServerTwice, Victim::ServerAndShims];
 
 struct Run {
     launcher: Launcher,
