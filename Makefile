@@ -4,7 +4,7 @@ SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
 CARGO ?= cargo
 
-.PHONY: help demo test lint unit e2e test-cluster test-machine soak leaks fuzz bench build build-trained schema deny
+.PHONY: help demo test lint unit e2e test-cluster test-machine soak leaks fuzz bench bench-plain build build-trained schema deny
 
 help:           ## this list
 	@grep -E '^[a-z0-9-]+:.*##' Makefile | sed -E 's/:.*##/\t/' | expand -t16
@@ -59,7 +59,10 @@ fuzz:           ## every decoder under hostile input, guided by coverage, a minu
 	@scripts/setup build fuzz
 	scripts/fuzz $(or $(FUZZ_SECONDS),60)
 
-bench:          ## the measurements of benches/, about an hour and a half: a table, and JSON in target/bench
+bench: build-trained ## the measurements of benches/, of the trained build; some three hours with the builds: a table, and JSON in target/bench
+	PIECEWORK_PROGRAM="$(CURDIR)/target/trained/piecework" $(MAKE) bench-plain
+
+bench-plain:    ## the same of the plain release build (or of PIECEWORK_PROGRAM), an hour less
 	@scripts/setup build run bench
 	$(CARGO) bench --locked --bench spine
 	$(CARGO) bench --locked --bench containers
