@@ -7,6 +7,7 @@
 //! To copy an object costs a counter, to change a field of the copy costs the maps on the way to it, and parts that two values share are
 //! equal without a look.
 
+mod brackets;
 mod comparison;
 mod conversion;
 mod excerpt;

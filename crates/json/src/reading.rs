@@ -39,7 +39,6 @@ fn value(scanner: &mut Scanner<'_>, open: &mut Vec<Field>, depth: usize) -> Opti
             scanner.each(*b"[]", |scanner| value(scanner, open, depth + 1).map(|element| list.push(element)))?;
             Value::Array(list)
         }
-        b' ' => return None,
         _ => match scanner.value()? {
             "null" => Value::Null,
             "true" => Value::Bool(true),

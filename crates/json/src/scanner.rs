@@ -3,6 +3,8 @@
 //! In: any text. Out: pieces of it, or None where it is no JSON as servers write it: without space. Never: a panic; an allocation; an
 //! opinion on what it only passes over.
 
+use crate::brackets::enclosed_length;
+
 pub(crate) struct Scanner<'a> {
     text: &'a str,
     at: usize,
@@ -47,32 +49,13 @@ impl<'a> Scanner<'a> {
 
     /// Any value.
     pub(crate) fn value(&mut self) -> Option<&'a str> {
-        let (start, mut depth) = (self.at, 0_usize);
-        while let Some(byte) = self.peek() {
-            match byte {
-                b'"' => {
-                    self.string()?;
-                    continue;
-                }
-                b'}' | b']' | b',' | b'\n' if depth == 0 => break,
-                b'[' if self.flat_list().is_some() => continue,
-                b'{' | b'[' => depth += 1,
-                b'}' | b']' => depth -= 1,
-                _ => {}
-            }
-            self.at += 1;
-        }
-        self.text.get(start..self.at).filter(|value| depth == 0 && !value.is_empty())
-    }
-
-    /// Passes a list without a look at its strings, if it holds no bracket and a name follows, as most lists of objects do. A quote before
-    /// a letter begins a string, unless it is escaped: so the bracket before it is in none.
-    fn flat_list(&mut self) -> Option<()> {
-        let inside = self.text.as_bytes().get(self.at + 1..)?;
-        let length = memchr::memchr2(b'[', b']', inside)?;
-        let after = inside[length..].strip_prefix(b"]")?;
-        let ends = after.iter().take_while(|byte| **byte == b'}').count();
-        matches!(after[ends..], [b',', b'"', b'a'..=b'z', ..]).then(|| self.at += length + "[]".len())
+        let (start, rest) = (self.at, self.text.as_bytes().get(self.at..)?);
+        self.at += match rest.first()? {
+            b'"' => return self.string().map(|(quoted, _)| quoted),
+            b'{' | b'[' => enclosed_length(rest)?,
+            _ => rest.iter().take_while(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'+' | b'.')).count(),
+        };
+        self.text.get(start..self.at).filter(|value| !value.is_empty())
     }
 
     /// A list or an object, by its brackets. `read` has to pass one element, or one name with its value.
