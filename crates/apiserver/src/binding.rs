@@ -78,7 +78,8 @@ async fn assign(state: &State, kind: &Kind, namespace: &str, name: &str, node: &
             return Err(Status::invalid_of("", "Binding", name, errors).into());
         }
         topology_labels::copy(&labels, &mut pod);
-        let value = if adds { keys::encode_within_limit(&pod, current.value.len())? } else { keys::encode(&pod) };
+        let value = keys::encode(&pod);
+        let value = if adds { keys::within_limit(value, current.value.len())? } else { value };
         if dry_run {
             return Ok(());
         }

@@ -286,7 +286,7 @@ impl<E: Into<Failure>> From<E> for Lost {
 async fn store(review: &Review<'_>, mut object: Value, turn: Option<&Op>, mut open: Option<Op>) -> Result<Arc<Decoded>, Lost> {
     let Review { state, by, kind, namespace, asked, dry_run, .. } = *review;
     let key: Arc<str> = keys::object(kind, namespace, meta::name(&object)).into();
-    let value = keys::encode_within_limit(&object, 0)?;
+    let value = keys::within_limit(keys::encode(&object), 0)?;
     for _ in 0..=MAX_WRITE_RETRIES {
         let change = quota::Change { kind, namespace, asked, old: None, new: Some(&object) };
         let charge = quota::charge(state, change).await?;

@@ -8,7 +8,10 @@ use piecework_api::{defaults, events, kinds::Kind, managed_fields, status::Statu
 use piecework_json::{Map, Value};
 use piecework_store::{Entry, Revision};
 
-use crate::{failure::Outcome, object_text::unversioned};
+use crate::{
+    failure::Outcome,
+    object_text::{Earlier, unversioned},
+};
 
 /// The prefix of all keys of a kind, in one namespace or in all. Ends with a slash.
 pub(crate) fn collection(kind: &Kind, namespace: Option<&str>) -> String {
@@ -31,15 +34,19 @@ pub(crate) fn name(key: &str) -> &str {
 
 /// The bytes to store.
 pub(crate) fn encode(object: &Value) -> Bytes {
-    if events::is_events(object) { unversioned(&events::to_core(object.clone())) } else { unversioned(object) }
+    encode_after(object, None)
+}
+
+/// The same, sooner where the version before it is at hand.
+pub(crate) fn encode_after(object: &Value, earlier: Option<Earlier<'_>>) -> Bytes {
+    if events::is_events(object) { unversioned(&events::to_core(object.clone()), None) } else { unversioned(object, earlier) }
 }
 
 /// Most stored bytes of an object that a request makes or lets grow. More than a body: defaults and owners come on top.
 pub const MAX_OBJECT_BYTES: usize = 8 << 20;
 
-/// [`encode`] for what a client has asked for. `before`: the bytes that it has now.
-pub(crate) fn encode_within_limit(object: &Value, before: usize) -> Outcome<Bytes> {
-    let bytes = encode(object);
+/// For what a client has asked for. `before`: the bytes that it has now.
+pub(crate) fn within_limit(bytes: Bytes, before: usize) -> Outcome<Bytes> {
     if bytes.len() > MAX_OBJECT_BYTES.max(before) { Err(Status::too_large(MAX_OBJECT_BYTES).into()) } else { Ok(bytes) }
 }
 

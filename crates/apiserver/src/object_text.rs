@@ -6,7 +6,7 @@
 use std::cell::RefCell;
 
 use bytes::Bytes;
-use piecework_json::{Map, Value, write_object};
+use piecework_json::{Map, Value, fields_of, write_object};
 
 /// Room that each thread keeps for writing objects.
 const KEPT_SCRATCH_BYTES: usize = 64 << 10;
@@ -29,14 +29,31 @@ pub(crate) fn event(event: &str, object: &[u8]) -> Vec<u8> {
     [b"{\"type\":\"", event.as_bytes(), b"\",\"object\":", object.trim_ascii_end(), b"}\n"].concat()
 }
 
-/// As it is stored: without its resourceVersion.
-pub(crate) fn unversioned(object: &Value) -> Bytes {
+/// An object, and what `unversioned` has written for it.
+#[derive(Clone, Copy)]
+pub(crate) struct Earlier<'a> {
+    pub(crate) object: &'a Value,
+    pub(crate) text: &'a [u8],
+}
+
+/// As it is stored: without its resourceVersion. What it shares with an `earlier` version is copied from that text: most writes leave the
+/// specification alone, which lies in dozens of places that the processor has long forgotten.
+pub(crate) fn unversioned(object: &Value, earlier: Option<Earlier<'_>>) -> Bytes {
+    // Fields that both have come in the same order.
+    let mut texts = earlier.into_iter().filter_map(|earlier| str::from_utf8(earlier.text).ok()).flat_map(fields_of);
+    let mut unchanged = |name: &str, fields: &Map| {
+        earlier?.object[name].as_object().filter(|before| before.is_shared_with(fields))?;
+        texts.find(|(found, _)| *found == name).map(|(_, text)| text)
+    };
     exactly(|out| {
         in_order(out, object, |out, name, value| match (name, value) {
             ("metadata", Value::Object(metadata)) => {
                 write_object(out, without(metadata, &["resourceVersion"]), |out, _, value| value.write(out))
             }
-            _ => value.write(out),
+            _ => match value.as_object().and_then(|fields| unchanged(name, fields)) {
+                Some(text) => out.extend_from_slice(text.as_bytes()),
+                None => value.write(out),
+            },
         });
     })
 }
@@ -64,4 +81,24 @@ fn exactly(write: impl FnOnce(&mut Vec<u8>)) -> Bytes {
     written.shrink_to(KEPT_SCRATCH_BYTES);
     WRITTEN.set(written);
     bytes
+}
+
+#[cfg(test)]
+mod tests {
+    use piecework_json::json;
+
+    use super::*;
+
+    #[test]
+    fn only_what_two_versions_share_is_copied() {
+        let old = json!({"metadata": {"name": "a"}, "data": {"d": 1}, "spec": {"s": 1}, "status": {"t": 1}});
+        let mut new = old.clone();
+        (new["spec"]["s"], new["more"]) = (2.into(), json!({}));
+        let after = |text: &[u8]| unversioned(&new, Some(Earlier { object: &old, text }));
+        for text in [&unversioned(&old, None)[..], b"", br#"{ "data": {}}"#] {
+            assert_eq!(after(text), unversioned(&new, None));
+        }
+        let marked = after(br#"{"metadata":0,"data":0,"spec":0,"status":0}"#);
+        assert_eq!(marked, r#"{"metadata":{"name":"a"},"data":0,"more":{},"spec":{"s":2},"status":0}"#);
+    }
 }

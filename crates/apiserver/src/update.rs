@@ -27,8 +27,10 @@ use crate::{
     decoded::{Announced, Decoded},
     deletion,
     failure::{Failure, Outcome},
+    found::Found,
     keys,
     negotiation::{self, Shape},
+    object_text::Earlier,
     path::ResourcePath,
     render,
     respond::Answer,
@@ -179,7 +181,8 @@ pub(crate) async fn write(
         admission::certificates::check_part(&review, write.part, &new).await?;
         let expect = Expect::Revision(current.mod_revision);
         let gone = deletion::complete(write.kind, &new);
-        let value = if gone { None } else { Some(keys::encode_within_limit(&new, current.value.len())?) };
+        let earlier = Found::as_stored(state, write.kind, &current).map(|_| Earlier { object: old, text: &current.value });
+        let value = if gone { None } else { Some(keys::within_limit(keys::encode_after(&new, earlier), current.value.len())?) };
         if let bytes @ 1.. = value.as_ref().filter(|_| !write.dry_run).map_or(0, |value| value.len().saturating_sub(current.value.len())) {
             capacity::check(state, write.by, &key, Growth::LargerObject(bytes))?;
         }
