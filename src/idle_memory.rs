@@ -29,6 +29,9 @@ const HOLES_AFTER: [Duration; 2] = [Duration::from_secs(45), Duration::from_secs
 const HOLES_FROM: Duration = Duration::from_secs(2);
 /// A thread that has slept longer cannot tell when the process worked, and may have been woken for new work.
 const LONG_SLEEP: Duration = Duration::from_secs(12);
+/// Processor time of the process between two trims of the C library's heap, about a minute of idleness. Each asks the kernel about every
+/// gap again, and a busy time leaves hundreds.
+const WORK_BETWEEN_TRIMS: Duration = Duration::from_millis(25);
 /// A process that used more than this part of one core since the last look is at work, and would ask the kernel for the same memory again
 /// at once.
 const BUSY: f64 = 0.2;
@@ -38,6 +41,8 @@ static WORKED: AtomicBool = AtomicBool::new(true);
 
 /// When a thread last saw the process at work.
 static WORKED_AT: Mutex<Option<Instant>> = Mutex::new(None);
+/// Processor time of the process from which on the next trim is due.
+static NEXT_TRIM: Mutex<Duration> = Mutex::new(Duration::ZERO);
 /// Microseconds that went into holes. That is no work, or it would lead to more of it for ever.
 static PUNCHED: AtomicU64 = AtomicU64::new(0);
 
@@ -92,12 +97,25 @@ pub fn collect_if_idle() {
     if punches || at.duration_since(idle_since) >= COLLECT_INTERVAL {
         idle_since = at;
         allocator::collect();
-        allocator::trim();
-        if WORKED.swap(false, Ordering::Relaxed) {
+        if claim_trim(used) || punches {
+            allocator::trim();
+        }
+        // When holes are due, the code that has cleared up after the work has run too.
+        if WORKED.swap(false, Ordering::Relaxed) || punches {
             program_text::release();
         }
     }
     LAST.set(Some(Look { at, used, idle_since }));
+}
+
+/// Whether a trim is due; then it is the caller's.
+fn claim_trim(used: Duration) -> bool {
+    let mut next = NEXT_TRIM.lock().unwrap_or_else(PoisonError::into_inner);
+    let is_due = used >= *next;
+    if is_due {
+        *next = used + WORK_BETWEEN_TRIMS;
+    }
+    is_due
 }
 
 /// Whether one of `HOLES_AFTER` has passed between two looks of a thread, and not long before the second.

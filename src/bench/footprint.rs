@@ -22,6 +22,13 @@ use crate::idle_memory::processor_time;
 
 /// After so long without work a server counts as idle.
 const REST: Duration = Duration::from_secs(60);
+/// One after the other. In the first a server frees what the Jobs took, and in the third their history; in the others it has nothing to do.
+const PAUSES: [(Duration, &str); 4] = [
+    (REST, "a minute later"),
+    (REST, "two minutes later"),
+    (HISTORY_AGE.saturating_sub(REST), "when their history is forgotten"),
+    (REST, "a minute after that"),
+];
 /// Jobs that one request deletes.
 const DELETED_AT_ONCE: u32 = 2000;
 
@@ -33,10 +40,11 @@ pub async fn run(fleet: &Fleet, options: &JobsOptions) -> anyhow::Result<Vec<Fig
     delete_all(fleet.client().await?).await?;
     figures.push(Figure::new(format!("{what}: until their Pods are gone"), begun.elapsed().as_secs_f64(), "s"));
     figures.extend(before.figures(&what, "before them, server and simulated nodes"));
-    for (pause, when) in [(REST, "a minute later"), (HISTORY_AGE, "when their history is forgotten"), (REST, "a minute after that")] {
+    for (pause, when) in PAUSES {
         let after = Idle::after(pause).await;
         figures.extend(after.figures(&what, when));
         figures.push(Figure::new(format!("{what}: memory {when} / before them"), after.memory / before.memory, "x"));
+        figures.push(Figure::new(format!("{what}: processor {when} / before them"), after.processor / before.processor, "x"));
         figures.extend(fleet.store_mebibytes().map(|size| Figure::new(format!("{what}: the store's file {when}"), size, "MiB")));
     }
     Ok(figures)

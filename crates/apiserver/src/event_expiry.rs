@@ -13,7 +13,7 @@ use futures::future::join_all;
 use jiff::Timestamp;
 use piecework_api::kinds;
 use piecework_json::fields_of;
-use piecework_store::{Entry, Error as StoreError, Expect, Op, Transaction};
+use piecework_store::{Entry, Error as StoreError, Expect, Held, Op, Transaction};
 use serde::Deserialize;
 
 use crate::{delete::DELETIONS_AT_ONCE, failure::Outcome, keys, state::State};
@@ -34,20 +34,41 @@ pub const EVENTS_LOOKED_AT: usize = 500;
 pub(crate) fn spawn(state: &Arc<State>) {
     let weak: Weak<State> = Arc::downgrade(state);
     tokio::spawn(async move {
+        let mut last: Option<Look> = None;
         loop {
             tokio::time::sleep(EVENT_EXPIRY_INTERVAL).await;
             let Some(state) = weak.upgrade() else { return };
-            if let Err(error) = expire(&state, state.now()).await {
-                tracing::warn!(%error, "deleting expired events");
+            if !last.as_ref().is_some_and(|last| last.still_holds(&state, state.now())) {
+                last = expire(&state, state.now()).await.inspect_err(|error| tracing::warn!(%error, "deleting expired events")).ok();
             }
         }
     });
 }
 
-/// Deletes the Events whose last sign of life is older than the limit, and those that are too many. Out: how many.
-pub(crate) async fn expire(state: &State, now: Timestamp) -> Outcome<usize> {
-    let Some(kind) = kinds::by_kind("v1", "Event") else { return Ok(0) };
-    let prefix = keys::collection(kind, None);
+/// What one look at the Events has done and found.
+pub(crate) struct Look {
+    pub(crate) deleted: usize,
+    /// Before it. Heartbeats make revisions all the time, but leave the store's size alone.
+    held: Held,
+    /// When the next one expires, at the latest after a time to live: so long can changes hide whose sizes cancel out.
+    next_expiry: Timestamp,
+}
+
+impl Look {
+    /// Whether another would find nothing. To read them all again would be a quarter of what an idle server does.
+    fn still_holds(&self, state: &State, now: Timestamp) -> bool {
+        self.deleted == 0 && now <= self.next_expiry && state.store.held(&prefix()) == self.held
+    }
+}
+
+fn prefix() -> String {
+    keys::collection(kinds::by_kind("v1", "Event").expect("Events are served"), None)
+}
+
+/// Deletes the Events whose last sign of life is older than the limit, and those that are too many.
+pub(crate) async fn expire(state: &State, now: Timestamp) -> Outcome<Look> {
+    let prefix = prefix();
+    let mut look = Look { deleted: 0, held: state.store.held(&prefix), next_expiry: after_time_to_live(now) };
     let events = state.store.list(&prefix, None, 0, None).await?.entries;
     let are_many = events.len() > EVENTS_OF_DELETED_KEPT;
     let is_deleted = |event: &Entry| are_many && involved_key(&event.value).is_some_and(|key| state.store.size(&key) == 0);
@@ -59,7 +80,8 @@ pub(crate) async fn expire(state: &State, now: Timestamp) -> Outcome<usize> {
     let too_many = surplus.len();
     let (mut deletions, mut young) = (Vec::new(), 0);
     for (number, entry) in surplus.into_iter().chain(rest).enumerate() {
-        if number >= too_many && !expired(&entry.value, now) {
+        if let Some(expiry) = (number >= too_many).then(|| expiry(&entry.value)).filter(|expiry| now <= *expiry) {
+            look.next_expiry = look.next_expiry.min(expiry);
             young += 1;
             if young == EVENTS_LOOKED_AT {
                 break;
@@ -68,18 +90,17 @@ pub(crate) async fn expire(state: &State, now: Timestamp) -> Outcome<usize> {
         }
         deletions.push(Op::Delete { key: entry.key, expect: Expect::Revision(entry.mod_revision) });
     }
-    let mut deleted = 0;
     for some in deletions.chunks(DELETIONS_AT_ONCE) {
         // A transaction each: an Event that was counted up meanwhile must not keep the others.
         for outcome in join_all(some.iter().map(|op| state.store.commit(Transaction { ops: vec![op.clone()], relaxed: true }))).await {
             match outcome {
-                Ok(_) => deleted += 1,
+                Ok(_) => look.deleted += 1,
                 Err(StoreError::Conflict { .. }) => {}
                 Err(error) => return Err(error.into()),
             }
         }
     }
-    Ok(deleted)
+    Ok(look)
 }
 
 /// Those that are too many, and the rest, each the oldest first. Nobody's Events go because another namespace has many.
@@ -133,7 +154,7 @@ fn involved_key(stored: &[u8]) -> Option<String> {
     Some(keys::object(kinds::by_kind(api_version, kind)?, namespace, name))
 }
 
-/// What is read of a stored Event. Hundreds are looked at each time, also by a server that has nothing to do.
+/// What is read of a stored Event. Hundreds are looked at each time.
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 struct Times<'a> {
@@ -158,12 +179,16 @@ struct Metadata<'a> {
 }
 
 /// One whose times cannot be read stays, until it is one of too many.
-fn expired(stored: &[u8], now: Timestamp) -> bool {
+fn expiry(stored: &[u8]) -> Timestamp {
     let event: Times<'_> = serde_json::from_slice(stored).unwrap_or_default();
     let observed = event.series.and_then(|series| series.last_observed_time);
     let times = [event.last_timestamp, observed, event.event_time, event.metadata.creation_timestamp];
     let newest = times.into_iter().flatten().filter_map(|time| time.parse::<Timestamp>().ok()).max();
-    newest.is_some_and(|newest| newest.duration_until(now) > jiff::SignedDuration::try_from(EVENT_TIME_TO_LIVE).unwrap_or_default())
+    newest.map_or(Timestamp::MAX, after_time_to_live)
+}
+
+fn after_time_to_live(time: Timestamp) -> Timestamp {
+    time.checked_add(EVENT_TIME_TO_LIVE).unwrap_or(Timestamp::MAX)
 }
 
 #[cfg(test)]
@@ -173,9 +198,26 @@ mod tests {
     use super::*;
     use crate::tests::{CONFIGMAPS, configmap, server};
 
+    const EVENTS: &str = "/api/v1/namespaces/default/events";
+
+    #[tokio::test]
+    async fn a_look_holds_until_an_event_expires_or_an_object_comes_or_goes() {
+        let server = server().await;
+        let (state, written) = (&server.api.state, server.api.state.now());
+        let look = async || expire(state, written + EVENT_TIME_TO_LIVE / 2).await.expect("a store that works");
+        server.post(CONFIGMAPS, &configmap("a", json!({}))).await.expect(201);
+        let first = look().await;
+        let about = json!({"apiVersion": "v1", "kind": "ConfigMap", "namespace": "default", "name": "a"});
+        server.post(EVENTS, &json!({"metadata": {"name": "e"}, "involvedObject": about})).await.expect(201);
+        assert!(!first.still_holds(state, written));
+        let (second, end) = (look().await, written + EVENT_TIME_TO_LIVE);
+        assert!(second.still_holds(state, end - EVENT_EXPIRY_INTERVAL) && !second.still_holds(state, end + EVENT_EXPIRY_INTERVAL));
+        server.delete(&format!("{CONFIGMAPS}/a"), None).await.expect(200);
+        assert!(!second.still_holds(state, written));
+    }
+
     #[tokio::test]
     async fn only_the_newest_are_kept_of_what_was_deleted() {
-        const EVENTS: &str = "/api/v1/namespaces/default/events";
         let server = server().await;
         for name in ["stays", "goes"] {
             server.post(CONFIGMAPS, &configmap(name, json!({}))).await.expect(201);
@@ -187,9 +229,9 @@ mod tests {
             server.post(EVENTS, &json!({"metadata": {"name": format!("e{number}")}, "involvedObject": about})).await.expect(201);
         }
         let state = &server.api.state;
-        assert_eq!(expire(state, state.now()).await.ok(), Some(0));
+        assert_eq!(expire(state, state.now()).await.ok().map(|look| look.deleted), Some(0));
         server.delete(&format!("{CONFIGMAPS}/goes"), None).await.expect(200);
-        assert_eq!(expire(state, state.now()).await.ok(), Some(2));
+        assert_eq!(expire(state, state.now()).await.ok().map(|look| look.deleted), Some(2));
         for (number, code) in [200, 200, 404, 404, 200].into_iter().enumerate() {
             server.get(&format!("{EVENTS}/e{number}")).await.expect(code);
         }
@@ -225,7 +267,7 @@ mod tests {
         ];
         for (times, gone) in rows {
             let event = format!(r#"{{"metadata":{{"creationTimestamp":{old}}}{times}}}"#);
-            assert_eq!(expired(event.as_bytes(), "2026-01-01T01:30:00Z".parse().expect("a time")), gone, "{event}");
+            assert_eq!(expiry(event.as_bytes()) < "2026-01-01T01:30:00Z".parse().expect("a time"), gone, "{event}");
         }
     }
 

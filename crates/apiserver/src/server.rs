@@ -184,6 +184,6 @@ impl ApiServer {
     /// Deletes Events older than their time to live as of `now`. Out: how many. For tests; the server does this by itself.
     #[cfg(test)]
     pub(crate) async fn expire_events(&self, now: jiff::Timestamp) -> usize {
-        event_expiry::expire(&self.state, now).await.unwrap_or(0)
+        event_expiry::expire(&self.state, now).await.map_or(0, |look| look.deleted)
     }
 }
