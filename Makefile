@@ -4,7 +4,7 @@ SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
 CARGO ?= cargo
 
-.PHONY: help demo test lint unit e2e test-cluster test-machine soak leaks fuzz bench bench-plain build build-trained schema deny
+.PHONY: help demo test lint unit e2e test-cluster test-machine soak leaks fuzz bench build train schema deny
 
 help:           ## this list
 	@grep -E '^[a-z0-9-]+:.*##' Makefile | sed -E 's/:.*##/\t/' | expand -t16
@@ -13,9 +13,9 @@ build:          ## the release binary: target/release/piecework
 	@scripts/setup build
 	$(CARGO) build --release --locked --bin piecework
 
-build-trained:  ## the same, optimised by a profile of its own work; takes twice as long: target/trained/piecework
-	@scripts/setup build run trained
-	scripts/build-trained
+train:          ## count anew what the program does, into training/: release builds are optimised by it. After a new compiler or new dependencies
+	@scripts/setup build run train
+	scripts/train
 
 # The demo takes the development build, which is there much sooner.
 demo:           ## the seed's pi Job, from manifest to 2000 places, then everything removed
@@ -59,10 +59,7 @@ fuzz:           ## every decoder under hostile input, guided by coverage, a minu
 	@scripts/setup build fuzz
 	scripts/fuzz $(or $(FUZZ_SECONDS),60)
 
-bench: build-trained ## the measurements of benches/, of the trained build; some three hours with the builds: a table, and JSON in target/bench
-	PIECEWORK_PROGRAM="$(CURDIR)/target/trained/piecework" $(MAKE) bench-plain
-
-bench-plain:    ## the same of the plain release build (or of PIECEWORK_PROGRAM), an hour less
+bench:          ## the measurements of benches/, of the release build (or of PIECEWORK_PROGRAM); some two hours: a table, and JSON in target/bench
 	@scripts/setup build run bench
 	$(CARGO) bench --locked --bench spine
 	$(CARGO) bench --locked --bench containers
