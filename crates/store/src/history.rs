@@ -94,6 +94,12 @@ impl History {
         self.resident.len()
     }
 
+    /// What it comes to if changes go on as they did in the time that is in memory.
+    pub(super) fn lasting_bytes(&self, limits: &HistoryLimits) -> usize {
+        let periods = limits.resident.map_or(1.0, |resident| limits.age.div_duration_f64(resident.age));
+        (self.resident_bytes as f64 * periods) as usize
+    }
+
     pub(super) fn clear(&mut self) {
         *self = History::default();
     }
@@ -165,4 +171,21 @@ fn pop_if<T>(queue: &mut VecDeque<T>, wanted: impl Fn(&T) -> bool) -> Option<T> 
         queue.shrink_to(queue.capacity() / 2);
     }
     if queue.front().is_some_and(wanted) { queue.pop_front() } else { None }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_recent_changes_say_how_much_will_last() {
+        let resident = ResidentLimits { bytes: usize::MAX, age: Duration::from_secs(10) };
+        let limits = HistoryLimits { changes: 9, bytes: usize::MAX, age: Duration::from_secs(600), at_once: 1, resident: Some(resident) };
+        let mut history = History::default();
+        let change = Change { key: "k".into(), revision: 2, entry: None, previous: None };
+        history.push(Recorded { change, row: 1, previous_row: None }, Duration::ZERO);
+        assert_eq!(history.lasting_bytes(&limits), 60 * change_bytes(1, 0));
+        history.spill(&resident, Duration::from_secs(11), 2);
+        assert_eq!(history.lasting_bytes(&limits), 0);
+    }
 }

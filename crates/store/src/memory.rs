@@ -152,6 +152,11 @@ impl Memory {
         self.revision = revision;
     }
 
+    /// Bytes of the present and of history, once all history of now has grown old.
+    pub(super) fn lasting_bytes(&self, limits: &HistoryLimits) -> usize {
+        self.held("").all + self.history.lasting_bytes(limits)
+    }
+
     /// Whether `evict` would forget anything.
     pub(super) fn has_surplus(&self, limits: &HistoryLimits, now: Duration) -> bool {
         self.history.surplus(limits, now).is_some()

@@ -389,8 +389,12 @@ impl Committer {
 
     /// One step. After a fault the next deletion of rows leads to another try.
     fn vacuum(&mut self) {
-        self.may_vacuum =
-            self.database.vacuum().inspect_err(|error| tracing::warn!(%error, "the store's file stays long")).unwrap_or(false);
+        let lasting = self.memory.read().lasting_bytes(&self.options.history());
+        self.may_vacuum = self
+            .database
+            .vacuum(lasting as u64)
+            .inspect_err(|error| tracing::warn!(%error, "the store's file stays long"))
+            .unwrap_or(false);
         // Only this makes the file shorter, and step after step would fill the log, on a disk that may be full.
         if self.may_vacuum {
             self.restart_log();

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use rusqlite::{Connection, OpenFlags, OptionalExtension, Row, params};
 
-use super::options::{UNUSED_BYTES, VACUUM_BYTES, WAL_LIMIT_BYTES};
+use super::options::{REBUILT_BYTES, UNUSED_BYTES, VACUUM_BYTES, WAL_LIMIT_BYTES};
 use super::replay::{self, Replayed};
 use super::vfs;
 use crate::error::Error;
@@ -27,6 +27,8 @@ pub(super) const SCHEMA_VERSION: i64 = 1;
 const APPLICATION_ID: i64 = 0x7077_6b73;
 /// Of a new file. A Pod or a Job takes 2 to 3 KB: pages of SQLite's 4 KiB have room for one, and half of what is written is empty.
 pub const PAGE_BYTES: usize = 8192;
+/// SQLite joins a page with its neighbours when less than this part of it is filled.
+const SPARSEST_PAGE: u64 = 3;
 /// SQLite's cache of each connection, in KiB. Rows are added at one end, and read once if at all.
 const CACHE_KIB: i32 = 512;
 /// How long a statement waits for a lock that a foreign tool (or the checkpoint) holds.
@@ -236,19 +238,37 @@ impl Database {
         write().map_err(|cause| Error::backend("write", cause))
     }
 
-    /// Makes the file shorter by `VACUUM_BYTES` if too much of it is unused; the disk has them back after the next checkpoint. Out: whether
-    /// it did. A file that was made without `auto_vacuum` keeps its length.
-    pub(super) fn vacuum(&self) -> Result<bool, Error> {
+    /// Makes the file shorter if too much of it is unused; the disk has the room back after the next checkpoint. Out: whether it did.
+    ///
+    /// `lasting`: bytes that it will still hold when its present history has grown old. If these are few, nothing is done until the file
+    /// can be rebuilt: each step searches all free pages, and moves history that is about to go.
+    pub(super) fn vacuum(&self, lasting: u64) -> Result<bool, Error> {
         let vacuum = || -> rusqlite::Result<bool> {
             let number = |name| number(&self.connection, name).map(i64::cast_unsigned);
-            let (page_bytes, pages) = (number("page_size")?, number("page_count")?);
-            if number("freelist_count")? <= (UNUSED_BYTES / page_bytes).max(pages / 4) {
+            let (page_bytes, pages, unused) = (number("page_size")?, number("page_count")?, number("freelist_count")?);
+            if unused <= (UNUSED_BYTES / page_bytes).max(pages / 4) {
                 return Ok(false);
             }
-            self.connection.pragma(None, "incremental_vacuum", (VACUUM_BYTES / page_bytes).cast_signed(), |_| Ok(()))?;
+            if (pages - unused) * page_bytes <= REBUILT_BYTES {
+                // On a full disk a step may still find room.
+                self.rebuild().or_else(|_| self.shorten(page_bytes))?;
+            } else if lasting > REBUILT_BYTES / SPARSEST_PAGE {
+                self.shorten(page_bytes)?;
+            }
             Ok(number("page_count")? < pages)
         };
         vacuum().map_err(|cause| Error::backend("vacuum", cause))
+    }
+
+    /// In one transaction, whose cost is that of what the file holds. Rows keep their numbers.
+    fn rebuild(&self) -> rusqlite::Result<()> {
+        // The copy must not lie outside the data directory: it has Secrets.
+        self.connection.execute_batch("PRAGMA temp_store = MEMORY; VACUUM")
+    }
+
+    /// One step. A file that was made without `auto_vacuum` keeps its length.
+    fn shorten(&self, page_bytes: u64) -> rusqlite::Result<()> {
+        self.connection.pragma(None, "incremental_vacuum", (VACUUM_BYTES / page_bytes).cast_signed(), |_| Ok(()))
     }
 
     /// Empties SQLite's cache. After deletions it is full of pages that nobody will read again, strewn over the heap of a busy time.
@@ -294,21 +314,54 @@ fn set_counter(connection: &Connection, name: &str, value: Revision) -> rusqlite
 mod tests {
     use super::*;
 
-    #[test]
-    fn unused_room_goes_back_to_the_disk() {
-        let directory = tempfile::tempdir().unwrap();
-        let file = directory.path().join("store.db");
-        let (mut database, _) = Database::open(&file, 0, Duration::ZERO, false).unwrap();
-        for row in 1..=32 {
+    const MIB: u64 = 1 << 20;
+    const ROWS: i64 = 48;
+
+    /// With `ROWS` values of a MiB.
+    fn filled(file: &Path) -> Database {
+        let (database, _) = Database::open(file, 0, Duration::ZERO, true).unwrap();
+        for row in 1..=ROWS {
             database.connection.execute("INSERT INTO changes VALUES (?1, ?1, ?1, ?1, zeroblob(1 << 20))", [row]).unwrap();
         }
-        assert!(!database.vacuum().unwrap(), "all of it is used");
-        database.write(&Group { needless_rows: &Vec::from_iter(1..32), ..Group::default() }).unwrap();
-        while database.vacuum().unwrap() {}
-        assert!(database.restart_log().unwrap());
-        assert!(file.metadata().unwrap().len() < UNUSED_BYTES + (2 << 20));
-        let present = database.load(Duration::ZERO).unwrap().present;
-        assert_eq!((present.len(), present["32"].entry.value.len()), (1, 1 << 20));
+        database
+    }
+
+    #[test]
+    fn unused_room_goes_back_to_the_disk() {
+        // (rows that are left, MiB that will last, steps, MiB of the file afterwards)
+        let rows = [(ROWS, 48, 0..1, 48..50), (20, 20, 10..30, 20..29), (20, 1, 0..1, 48..50), (1, 1, 1..2, 1..2), (12, 48, 1..2, 12..13)];
+        for (left, lasting, steps, length) in rows {
+            let directory = tempfile::tempdir().unwrap();
+            let file = directory.path().join("store.db");
+            let mut database = filled(&file);
+            database.write(&Group { needless_rows: &Vec::from_iter(1..=ROWS - left), ..Group::default() }).unwrap();
+            let taken = (0..).take_while(|_| database.vacuum(lasting * MIB).unwrap()).count();
+            assert!(database.restart_log().unwrap());
+            let found = file.metadata().unwrap().len() / MIB;
+            assert!(steps.contains(&taken) && length.contains(&found), "{left} rows, {lasting} MiB: {taken} steps to {found} MiB");
+            drop(database);
+            let present = Database::open(&file, 0, Duration::ZERO, true).unwrap().1.present;
+            let last = &present[ROWS.to_string().as_str()];
+            assert_eq!((present.len() as i64, last.row, last.entry.value.len() as u64), (left, ROWS, MIB));
+        }
+    }
+
+    #[test]
+    fn who_reads_while_the_file_is_rebuilt_goes_on() {
+        let directory = tempfile::tempdir().unwrap();
+        let file = directory.path().join("store.db");
+        let mut database = filled(&file);
+        let reader = connect(&file, true).unwrap();
+        let mut count = reader.prepare("SELECT count(*) FROM changes WHERE value = zeroblob(1 << 20)").unwrap();
+        let mut rows = || count.query_row([], |row| row.get::<_, i64>(0)).unwrap();
+        let reading = reader.unchecked_transaction().unwrap();
+        assert_eq!(rows(), ROWS);
+        database.write(&Group { needless_rows: &Vec::from_iter(1..ROWS), ..Group::default() }).unwrap();
+        assert!(database.vacuum(0).unwrap());
+        assert_eq!((database.restart_log().unwrap(), rows()), (false, ROWS));
+        drop(reading);
+        assert_eq!((database.restart_log().unwrap(), rows()), (true, 1));
+        assert_eq!(number(&database.connection, "auto_vacuum").unwrap(), 2, "steps are still possible");
     }
 
     #[test]

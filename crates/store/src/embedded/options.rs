@@ -71,6 +71,8 @@ pub const WAL_ROOM_BYTES: u64 = 16 << 20;
 pub const UNUSED_BYTES: u64 = 8 << 20;
 /// Bytes by which the file is made shorter at a time, while no write waits.
 pub const VACUUM_BYTES: u64 = 1 << 20;
+/// Bytes in use up to which the file is rebuilt at once instead. They pass through memory and the write-ahead log, and writes wait.
+pub const REBUILT_BYTES: u64 = WAL_ROOM_BYTES;
 
 /// Time since some fixed moment; must never go back.
 pub type MonotonicClock = Arc<dyn Fn() -> Duration + Send + Sync>;

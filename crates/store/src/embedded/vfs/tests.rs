@@ -106,6 +106,22 @@ fn a_commit_whose_sync_has_failed_does_not_come_back() {
 }
 
 #[test]
+fn a_rebuilding_that_the_disk_refuses_loses_nothing() {
+    let disks: [fn(&mut sqlite3_io_methods); 2] =
+        [|disk| disk.xWrite = Some(unwritten::<{ ffi::SQLITE_FULL }>), |disk| disk.xSync = Some(unsynced)];
+    for disk in disks {
+        let directory = tempfile::tempdir().unwrap();
+        let [own, other] = pair(&directory);
+        // More than the cache holds, and all of it has to move.
+        own.execute("INSERT INTO rows VALUES (1, zeroblob(1 << 20)), (2, ?1)", [vec![2; 1 << 20]]).unwrap();
+        own.execute_batch("DELETE FROM rows WHERE key = 1; PRAGMA temp_store = MEMORY").unwrap();
+        on_bad_disk(&own, ffi::SQLITE_FCNTL_JOURNAL_POINTER, disk, || assert!(own.execute_batch("VACUUM").is_err()));
+        own.execute_batch("INSERT INTO rows VALUES (3, x'03'); VACUUM").unwrap();
+        assert!([own, other].iter().all(|connection| rows(connection) == BTreeMap::from([(2, vec![2; 1 << 20]), (3, vec![3])])));
+    }
+}
+
+#[test]
 fn pages_that_the_disk_has_lost_are_copied_again() {
     let directory = tempfile::tempdir().unwrap();
     let [own, reader] = pair(&directory);
@@ -128,7 +144,7 @@ enum Step {
 }
 
 fn step() -> impl Strategy<Value = Step> {
-    let others = ["PRAGMA wal_checkpoint(PASSIVE)", "PRAGMA wal_checkpoint(TRUNCATE)", "PRAGMA incremental_vacuum"];
+    let others = ["PRAGMA wal_checkpoint(PASSIVE)", "PRAGMA wal_checkpoint(TRUNCATE)", "PRAGMA incremental_vacuum", "VACUUM"];
     let writes = prop::collection::vec((0u8..6, prop_oneof![0usize..3000, 0usize..200_000]), 1..5);
     prop_oneof![
         2 => (writes, prop::bool::weighted(0.7)).prop_map(|(writes, commits)| Step::Write(writes, commits)),
