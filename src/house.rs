@@ -13,7 +13,6 @@ use std::{
 
 use anyhow::{Context, bail};
 use k8s_openapi::api::core::v1::Namespace;
-use nix::sys::socket::{Backlog, listen};
 use piecework_api::cluster_ip;
 use piecework_apiserver::{
     ApiServer, AuditLog, Identity, StaticTokens,
@@ -80,7 +79,7 @@ impl House {
         let shared = matches!(plan.store, StorePlan::Etcd(_));
         let store =
             plan.store.clone().within(crate::memory_limit::of(plan.memory_limit).map(|limit| limit.bytes)).open(&plan.state).await?;
-        let listener = bind(plan.listen).await?;
+        let listener = bind(plan.listen)?;
         let address = listener.local_addr()?;
         let directory = plan.state.join("pki");
         let pki = if shared { Pki::open_shared(&directory, &*store).await } else { Pki::open(&directory) };
@@ -365,13 +364,9 @@ fn client(apiserver: &ApiServer, user: &str) -> kube::Client {
     kube::Client::new(apiserver.service(identity), "default")
 }
 
-async fn bind(address: SocketAddr) -> anyhow::Result<TcpListener> {
-    match TcpListener::bind(address).await {
-        Ok(listener) => {
-            // The library lets 128 connections wait. Of a larger crowd the kernel makes some try again seconds later, and resets a few.
-            listen(&listener, Backlog::MAXALLOWABLE).with_context(|| format!("cannot listen on {address}"))?;
-            Ok(listener)
-        }
+fn bind(address: SocketAddr) -> anyhow::Result<TcpListener> {
+    match piecework_runtime::listener::bind(address) {
+        Ok(listener) => Ok(listener),
         Err(error) if error.kind() == std::io::ErrorKind::AddrInUse => {
             bail!("{address} is in use: choose another with --listen (port 0 picks a free one)")
         }
@@ -398,16 +393,6 @@ pub fn process_identity() -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[tokio::test]
-    async fn a_crowd_of_connections_can_wait_to_be_accepted() {
-        let listener = bind((Ipv4Addr::LOCALHOST, 0).into()).await.expect("loopback has a free port");
-        let address = listener.local_addr().expect("it is bound");
-        let allowed = std::fs::read_to_string("/proc/sys/net/core/somaxconn").ok().and_then(|text| text.trim().parse().ok());
-        // Nobody accepts, so one for which there is no room would wait for ever.
-        let connect = |_| std::net::TcpStream::connect_timeout(&address, std::time::Duration::from_secs(60));
-        (0..allowed.unwrap_or(usize::MAX).min(300)).map(connect).collect::<Result<Vec<_>, _>>().expect("there is room for all");
-    }
 
     #[test]
     fn no_other_machine_gets_the_name_of_the_servers() {

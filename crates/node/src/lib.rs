@@ -111,7 +111,7 @@ pub async fn run(
     }
     let address = options.registration.address;
     let place = SocketAddr::new(address, options.registration.port);
-    let (listener, bound) = server::bind(place).await.map_err(|source| Error::Listen { place, source })?;
+    let (listener, bound) = server::bind(place).map_err(|source| Error::Listen { place, source })?;
     let facts = Facts::read(&options.data_dir);
 
     let of_this_node = ListParams::default().fields(&format!("spec.nodeName={}", options.node_name));

@@ -12,6 +12,7 @@ mod excursion;
 pub mod forwarding;
 mod kernel_release;
 pub mod linux;
+pub mod listener;
 pub mod log_rotation;
 pub mod mounts;
 pub mod pod_side;

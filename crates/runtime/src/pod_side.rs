@@ -17,7 +17,7 @@ use std::{
 use nix::sched::{CloneFlags, setns};
 use tokio::net::{TcpListener, TcpSocket, TcpStream, UdpSocket};
 
-use crate::{excursion, forwarding::AddressRange};
+use crate::{excursion, forwarding::AddressRange, listener};
 
 struct Side {
     namespace: File,
@@ -62,13 +62,8 @@ pub(crate) fn within<T: Send>(namespace: &File, work: impl FnOnce() -> io::Resul
 }
 
 /// Listens on an address of the bridge.
-pub async fn listen(address: SocketAddr) -> io::Result<TcpListener> {
-    if !is_apart() {
-        return TcpListener::bind(address).await;
-    }
-    let listener = on(|| std::net::TcpListener::bind(address))?;
-    listener.set_nonblocking(true)?;
-    TcpListener::from_std(listener)
+pub fn listen(address: SocketAddr) -> io::Result<TcpListener> {
+    TcpListener::from_std(on(|| listener::bind_std(address))?)
 }
 
 /// Takes datagrams for an address of the bridge.

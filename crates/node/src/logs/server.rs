@@ -76,8 +76,8 @@ impl Logs {
 }
 
 /// Port 0: a free one.
-pub async fn bind(place: SocketAddr) -> io::Result<(TcpListener, SocketAddr)> {
-    let listener = TcpListener::bind(place).await?;
+pub fn bind(place: SocketAddr) -> io::Result<(TcpListener, SocketAddr)> {
+    let listener = piecework_runtime::listener::bind(place)?;
     let address = listener.local_addr()?;
     Ok((listener, address))
 }
@@ -209,7 +209,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_silent_api_server_is_asked_whether_it_is_there() {
-        let (listener, address) = bind("127.0.0.1:0".parse().unwrap()).await.unwrap();
+        let (listener, address) = bind("127.0.0.1:0".parse().unwrap()).unwrap();
         let (_caller, taken) = tokio::join!(TcpStream::connect(address), accept::next(&listener, "a connection"));
         prepare(&taken.0);
         assert!(getsockopt(&taken.0, sockopt::KeepAlive).unwrap());

@@ -12,7 +12,7 @@ use k8s_openapi::api::core::v1::Pod;
 use piecework_client::backoff::{Backoff, RetryLimits};
 use piecework_client::informer::Cache;
 use piecework_runtime::forwarding::{AddressRange, Delivery, Forwarding, PodNetwork, PodRoute, Protocol, Virtual};
-use piecework_runtime::{Error, Runtime, pod_side};
+use piecework_runtime::{Error, Runtime, listener, pod_side};
 use tokio::net::TcpListener;
 use tokio::sync::{Notify, OnceCell, SetOnce, watch};
 use tokio::task::{AbortHandle, JoinSet};
@@ -136,7 +136,7 @@ impl Network {
         };
         // The rules of an earlier agent still deliver to ports of the machine and to other machines: the first ones here must, too.
         let _ = tokio::time::timeout(FIRST_RULES_WAIT, futures::future::join(self.pods.synced(), self.knows_elsewhere.wait())).await;
-        let (api, to_api) = api_for_pods(cluster, pods).await?;
+        let (api, to_api) = api_for_pods(cluster, pods)?;
         let bound = dns::bind(pods.gateway).await.map_err(|error| format!("serve names on {}: {error}", pods.gateway))?;
         let ready = Ready { pods, api, dns: ClusterDns { domain: DOMAIN.into(), server: pods.gateway }, dns_detours: bound.detours() };
         if !ready.dns_detours.is_empty() {
@@ -222,7 +222,7 @@ impl Network {
         for port in on_loopback {
             if let Entry::Vacant(vacant) = relays.entry(port) {
                 // At once where it can be: the Pod may be about to use it.
-                let (first, pods) = (TcpListener::bind(port.0).await, ready.pods.range);
+                let (first, pods) = (listener::bind(port.0), ready.pods.range);
                 vacant.insert(self.spawn(async move { relay::run(listen_when_free(port.0, first).await, port.1.into(), pods).await }));
             }
         }
@@ -254,19 +254,19 @@ async fn listen_when_free(address: SocketAddrV4, first: std::io::Result<TcpListe
         }
         failures += 1;
         tokio::time::sleep(backoff.fail()).await;
-        tried = TcpListener::bind(address).await;
+        tried = listener::bind(address);
     }
 }
 
 /// Where packets of Pods to the API server end. One on this machine's loopback, or with an IPv6 address, is out of their reach: then also
 /// the listener whose connections have to be passed on to it.
-async fn api_for_pods(cluster: &ClusterNetwork, pods: PodNetwork) -> Result<(SocketAddrV4, Option<TcpListener>), String> {
+fn api_for_pods(cluster: &ClusterNetwork, pods: PodNetwork) -> Result<(SocketAddrV4, Option<TcpListener>), String> {
     match cluster.api.ip() {
         IpAddr::V4(address) if address.is_unspecified() => Ok((SocketAddrV4::new(pods.gateway, cluster.api.port()), None)),
         IpAddr::V4(address) if !address.is_loopback() => Ok((SocketAddrV4::new(address, cluster.api.port()), None)),
         _ => {
             let failed = |error: std::io::Error| format!("listen on {}: {error}", pods.gateway);
-            let listener = pod_side::listen((pods.gateway, 0).into()).await.map_err(failed)?;
+            let listener = pod_side::listen((pods.gateway, 0).into()).map_err(failed)?;
             Ok((SocketAddrV4::new(pods.gateway, listener.local_addr().map_err(failed)?.port()), Some(listener)))
         }
     }

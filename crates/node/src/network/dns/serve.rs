@@ -41,7 +41,7 @@ pub struct Bound {
 pub async fn bind(address: Ipv4Addr) -> io::Result<Bound> {
     let at = async |port| {
         let place = SocketAddr::from((address, port));
-        Ok(Bound { udp: pod_side::receive(place).await?, tcp: pod_side::listen(place).await? })
+        Ok(Bound { udp: pod_side::receive(place).await?, tcp: pod_side::listen(place)? })
     };
     match at(PORT).await {
         Err(_) => at(0).await,
