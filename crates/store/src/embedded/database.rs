@@ -346,6 +346,46 @@ mod tests {
         }
     }
 
+    /// Whoever dies meanwhile leaves a beginning of the log; or all of it, and a file of which the checkpoint has overwritten a part.
+    #[test]
+    fn a_crash_while_the_file_is_rebuilt_loses_nothing() {
+        let directory = tempfile::tempdir().unwrap();
+        let [file, crashed] = ["store.db", "crashed.db"].map(|name| directory.path().join(name));
+        let mut database = filled(&file);
+        database.connection.execute("UPDATE changes SET value = randomblob(1 << 20) WHERE row = ?1", [ROWS]).unwrap();
+        let value: Vec<u8> = database.connection.query_row("SELECT value FROM changes WHERE row = ?1", [ROWS], |row| row.get(0)).unwrap();
+        database.write(&Group { needless_rows: &Vec::from_iter(1..ROWS), ..Group::default() }).unwrap();
+        database.connection.execute_batch("PRAGMA wal_checkpoint(TRUNCATE)").unwrap();
+        let old = std::fs::read(&file).unwrap();
+        assert!(database.vacuum(0).unwrap());
+        let log = std::fs::read(log_of(&file)).unwrap();
+        drop(database);
+        let new = std::fs::read(&file).unwrap();
+        // (bytes of the log, bytes of the file that are new, whether it is rebuilt)
+        let moments = [(100, 0, false), (log.len() / 2, 0, false), (log.len(), 0, true), (log.len(), new.len() / 2 + 100, true)];
+        for (logged, copied, rebuilt) in moments {
+            std::fs::write(&crashed, [&new[..copied], &old[copied..]].concat()).unwrap();
+            std::fs::write(log_of(&crashed), &log[..logged]).unwrap();
+            let (database, loaded) = Database::open(&crashed, 0, Duration::ZERO, true).unwrap();
+            assert!(loaded.present.values().map(|stored| &stored.entry.value[..]).eq([&value[..]]), "{logged} {copied}");
+            assert_eq!(database.connection.query_row("PRAGMA integrity_check", [], |row| row.get::<_, String>(0)).unwrap(), "ok");
+            assert_eq!(database.vacuum(0).unwrap(), !rebuilt, "{logged} {copied}");
+        }
+    }
+
+    #[test]
+    fn a_file_that_cannot_be_rebuilt_is_shortened_by_a_step() {
+        let directory = tempfile::tempdir().unwrap();
+        let mut database = filled(&directory.path().join("store.db"));
+        database.write(&Group { needless_rows: &Vec::from_iter(1..ROWS), ..Group::default() }).unwrap();
+        let before = number(&database.connection, "page_count").unwrap();
+        // SQLite rebuilds nothing within a transaction.
+        let _transaction = database.connection.unchecked_transaction().unwrap();
+        assert!(database.vacuum(0).unwrap());
+        let freed = before - number(&database.connection, "page_count").unwrap();
+        assert_eq!(freed.cast_unsigned() * PAGE_BYTES as u64 / VACUUM_BYTES, 1);
+    }
+
     #[test]
     fn who_reads_while_the_file_is_rebuilt_goes_on() {
         let directory = tempfile::tempdir().unwrap();
