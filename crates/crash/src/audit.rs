@@ -18,7 +18,9 @@ use k8s_openapi::api::{
 use crate::workload::{self, Shape};
 
 /// A Pod that its Job has not counted yet has this finalizer.
-const TRACKING: &str = "batch.kubernetes.io/job-tracking";
+pub const TRACKING: &str = "batch.kubernetes.io/job-tracking";
+/// The label by which a Job selects its Pods.
+pub const CONTROLLER_UID: &str = "batch.kubernetes.io/controller-uid";
 /// What a container is called whose end nobody could record.
 const LOST: &str = "ContainerStatusUnknown";
 

@@ -5,21 +5,25 @@
 //!
 //! A round is: a mixed workload (`workload`) comes in through the API while Jobs that have ended are audited (`audit`) and deleted; at a
 //! random moment somebody is killed (`victims`), or the server dies at a named one (`points`); the server comes back (`process`), and what
-//! it had acknowledged is there (`ledger`). At the end everything is deleted, and the machine is as it was (`remains`).
+//! it had acknowledged is there (`ledger`). Beside the Jobs a CronJob runs (`due_runs`), and Pods are taken from their Jobs (`strays`). At
+//! the end everything is deleted, and the machine is as it was (`remains`).
 //!
 //! A soak (`soak`) is the same user and the same audit without any crash, for a long time, with CronJobs beside it (`cron_jobs`): what the
 //! server holds must not grow (`holdings`).
 
 mod audit;
 mod cron_jobs;
+mod due_runs;
 pub mod faults;
 mod holdings;
 mod ledger;
+mod news;
 mod points;
 mod process;
 mod remains;
 mod rounds;
 pub mod soak;
+mod strays;
 mod user;
 mod victims;
 mod workload;

@@ -1,4 +1,4 @@
-//! Named moments to die at: right before and right after each kind of sync, and after each stage of a Job's plan that the workload has.
+//! Named moments to die at: right before and right after each kind of sync, and after the stages of the plans of Jobs and CronJobs.
 //!
 //! In: a point, and at which time of passing it. Out: the environment of a server that dies there. Never: a point that the workload may
 //! not get to: the round would last for ever.
@@ -13,6 +13,8 @@ pub enum Point {
     AfterSync(Files),
     /// The name of a `reconcile::job::Stage`.
     AfterStage(&'static str),
+    /// The name of a `reconcile::cron::Stage`, or `CreateJob`: in the middle of `Start`.
+    AfterCronJobStage(&'static str),
 }
 
 /// Whose syncs are counted.
@@ -28,19 +30,25 @@ pub enum Files {
     Intents,
 }
 
-const ALL: [Point; 12] = [
+const ALL: [Point; 18] = [
     Point::AfterSync(Files::Log),
     Point::AfterStage("CreatePods"),
     Point::BeforeSync(Files::Intents),
+    Point::AfterCronJobStage("CreateJob"),
     Point::BeforeSync(Files::Any),
     Point::AfterStage("WriteStatus"),
     Point::AfterSync(Files::Database),
+    Point::AfterStage("AdoptPods"),
+    Point::AfterCronJobStage("Start"),
     Point::BeforeSync(Files::Log),
     Point::AfterStage("RemoveFinalizers"),
     Point::AfterSync(Files::Intents),
+    Point::AfterCronJobStage("WriteStatus"),
     Point::AfterSync(Files::Any),
+    Point::AfterStage("ReleasePods"),
     Point::AfterStage("DeletePods"),
     Point::BeforeSync(Files::Database),
+    Point::AfterCronJobStage("DeleteHistory"),
 ];
 
 /// All that a server gets to. One without an agent starts no containers.
@@ -64,7 +72,7 @@ impl Moment {
                 Files::Database => 3,
                 Files::Intents => 10,
             },
-            Point::AfterStage("DeletePods") => 1,
+            Point::AfterStage("DeletePods" | "AdoptPods" | "ReleasePods") | Point::AfterCronJobStage(_) => 1,
             Point::AfterStage(_) => 10,
         };
         Moment(point, random.random_range(1..=latest))
@@ -76,10 +84,8 @@ impl Moment {
         let (side, files) = match point {
             Point::BeforeSync(files) => ("before", files),
             Point::AfterSync(files) => ("after", files),
-            Point::AfterStage(stage) => {
-                let filter = "warn,piecework=info,kube_client=off,piecework_controllers::job::applier=trace";
-                return [("RUST_LOG", filter.into()), ("PIECEWORK_DIES_AFTER_STAGE", format!("{number} {stage}").into())];
-            }
+            Point::AfterStage(stage) => return after_stage("job", stage, number),
+            Point::AfterCronJobStage(stage) => return after_stage("cronjob", stage, number),
         };
         let paths = match files {
             Files::Any => "*",
@@ -89,6 +95,12 @@ impl Moment {
         };
         [("LD_PRELOAD", library.into()), ("PIECEWORK_DIES", format!("{side} {number} {paths}").into())]
     }
+}
+
+/// `controller`: its module.
+fn after_stage(controller: &str, stage: &str, number: u32) -> [(&'static str, OsString); 2] {
+    let filter = format!("warn,piecework=info,kube_client=off,piecework_controllers::{controller}::applier=trace");
+    [("RUST_LOG", filter.into()), ("PIECEWORK_DIES_AFTER_STAGE", format!("{number} {stage}").into())]
 }
 
 impl fmt::Display for Moment {

@@ -11,10 +11,11 @@ use tokio::time::{Instant, timeout};
 
 use crate::{
     Agent, Options, Summary, audit, faults,
+    news::STUCK,
     points::{self, Moment, Point},
     process::{Launcher, Process},
     remains,
-    user::{self, STUCK, User},
+    user::{self, User},
     victims,
 };
 

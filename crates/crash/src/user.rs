@@ -1,34 +1,34 @@
-//! What a user does: creates Jobs of every shape, writes into a ConfigMap, suspends, audits what has ended and deletes it.
+//! What a user does: creates Jobs of every shape, writes into a ConfigMap, suspends, takes Pods, audits what has ended and deletes it.
 //!
 //! In: a client of a server that may die at any moment. Out: what was done, or the first broken law. Never: forgets what was acknowledged.
 
-use std::{collections::BTreeSet, fs, path::PathBuf, time::Duration};
+use std::{collections::BTreeSet, fs, path::PathBuf};
 
 use anyhow::{Context, Result, bail};
-use futures::{StreamExt, pin_mut};
 use k8s_openapi::api::{
     batch::v1::Job,
     core::v1::{ConfigMap, Pod},
 };
 use kube::{
-    Api, Client, Resource,
-    api::{DeleteParams, ListParams, LogParams, Patch, PatchParams, PostParams, WatchParams},
+    Api, Client, ResourceExt,
+    api::{DeleteParams, ListParams, LogParams, Patch, PatchParams, PostParams},
 };
 use rand::{Rng, SeedableRng, rngs::StdRng};
-use serde::de::DeserializeOwned;
 use serde_json::json;
 use tokio::time::Instant;
 
 use crate::{
-    Options, audit,
+    Options,
+    audit::{self, CONTROLLER_UID},
+    due_runs::{self, Step},
     ledger::{Deletion, Entry, Ledger, NUMBER},
+    news::{STUCK, next},
+    strays,
     workload::{self, Shape},
 };
 
 /// Jobs that exist at the same time.
 const MAX_JOBS: usize = 10;
-/// With nothing new for so long, something hangs.
-pub const STUCK: Duration = Duration::from_secs(120);
 /// The ConfigMap whose number goes up.
 const COUNTER: &str = "counter";
 
@@ -39,7 +39,7 @@ pub struct User {
     ledger: Ledger,
     /// Pods whose containers' shims were killed.
     pub lost: BTreeSet<String>,
-    /// How many Jobs it has asked for.
+    /// How many Jobs and CronJobs it has asked for.
     asked: usize,
     pub done: Work,
 }
@@ -49,6 +49,10 @@ pub struct User {
 pub struct Work {
     pub jobs: usize,
     pub pods: usize,
+    /// Pods that were taken from their Job.
+    pub strays: usize,
+    /// Of CronJobs.
+    pub runs: usize,
     /// Lines of logs that were read back.
     pub lines: usize,
     /// Acknowledged writes.
@@ -57,7 +61,9 @@ pub struct Work {
 
 impl std::fmt::Display for Work {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(formatter, "{} acknowledged writes, {} Jobs, {} Pods, {} log lines", self.writes, self.jobs, self.pods, self.lines)
+        let Work { jobs, pods, strays, runs, lines, writes } = self;
+        write!(formatter, "{writes} acknowledged writes, {jobs} Jobs, {pods} Pods, {lines} log lines, ")?;
+        write!(formatter, "{strays} Pods taken from their Job, {runs} runs of CronJobs")
     }
 }
 
@@ -84,8 +90,9 @@ impl User {
                 self.create(client).await?;
                 self.count(client).await?;
             }
+            self.keep_a_run_due(client).await?;
             let Some(revision) = self.look(client, false).await? else { continue };
-            let news = next(Api::<Job>::default_namespaced(client.clone()), revision);
+            let news = next_of_jobs(client, &revision);
             match until {
                 // Nothing is lost with a watch that is given up.
                 Some(until) => tokio::time::timeout_at(until, news).await.unwrap_or(Ok(()))?,
@@ -107,6 +114,18 @@ impl User {
         }
         self.done.writes += 1;
         self.done.jobs += 1;
+        Ok(())
+    }
+
+    async fn keep_a_run_due(&mut self, client: &Client) -> Result<()> {
+        match due_runs::step(client, &self.evidence).await? {
+            Step::Absent => {
+                self.asked += 1;
+                due_runs::create(client, self.asked, &self.evidence).await?;
+            }
+            Step::Waits(_) => {}
+            Step::Ran => self.done.runs += 1,
+        }
         Ok(())
     }
 
@@ -148,10 +167,7 @@ impl User {
                 }
             } else if entry.shape != Shape::Endless || !(all_go || runs(job) && self.random.random_bool(0.5)) {
                 continue;
-            } else if self.random.random_bool(0.5) {
-                // So the controller has Pods to delete.
-                api.patch(&name, &PatchParams::default(), &Patch::Merge(json!({"spec": {"suspend": true}}))).await?;
-                self.done.writes += 1;
+            } else if self.disturb(client, job).await? {
                 busy = true;
                 continue;
             }
@@ -159,6 +175,22 @@ impl User {
             busy = true;
         }
         Ok((!busy && !self.ledger.jobs.is_empty()).then(|| list.metadata.resource_version.unwrap_or_default()))
+    }
+
+    /// Gives the controller of an endless Job Pods to adopt, to release or to delete. Out: whether it did; if not, the Job may go.
+    async fn disturb(&mut self, client: &Client, job: &Job) -> Result<bool> {
+        let (pods, uid) = (Api::<Pod>::default_namespaced(client.clone()), job.uid().unwrap_or_default());
+        strays::settle(&pods, &uid).await.with_context(|| format!("Job {}", job.name_any()))?;
+        match self.random.random_range(0..4) {
+            0 => return Ok(false),
+            1 => {
+                let suspension = Patch::Merge(json!({"spec": {"suspend": true}}));
+                Api::<Job>::default_namespaced(client.clone()).patch(&job.name_any(), &PatchParams::default(), &suspension).await?;
+                self.done.writes += 1;
+            }
+            _ => self.done.strays += usize::from(strays::take(&pods, &uid, &mut self.random).await?),
+        }
+        Ok(true)
     }
 
     async fn delete(&mut self, api: &Api<Job>, name: &str) -> Result<()> {
@@ -179,7 +211,7 @@ impl User {
     async fn audit(&mut self, client: &Client, job: &Job, shape: Shape) -> Result<()> {
         let uid = job.metadata.uid.clone().unwrap_or_default();
         let api = Api::<Pod>::default_namespaced(client.clone());
-        let pods = api.list(&ListParams::default().labels(&format!("batch.kubernetes.io/controller-uid={uid}"))).await?.items;
+        let pods = api.list(&ListParams::default().labels(&format!("{CONTROLLER_UID}={uid}"))).await?.items;
         let evidence = audit::evidence(&audit::directory(&self.evidence, shape, &uid))?;
         audit::count(job, &pods, &evidence)?;
         let lost = pods.iter().filter(|pod| pod.metadata.uid.as_ref().is_some_and(|uid| self.lost.contains(uid)));
@@ -209,11 +241,15 @@ impl User {
         self.compare(client).await?;
         while !self.ledger.jobs.is_empty() {
             if let Some(revision) = self.look(client, true).await? {
-                next(Api::<Job>::default_namespaced(client.clone()), revision).await?;
+                next_of_jobs(client, &revision).await?;
             }
         }
-        Ok(())
+        due_runs::finish(client, &self.evidence).await
     }
+}
+
+async fn next_of_jobs(client: &Client, revision: &str) -> Result<()> {
+    next(&Api::<Job>::default_namespaced(client.clone()), &ListParams::default(), revision).await
 }
 
 fn is_suspended(job: &Job) -> bool {
@@ -226,28 +262,19 @@ fn runs(job: &Job) -> bool {
 
 /// Deletes everything and waits until it is gone.
 pub async fn clear(client: Client) -> Result<()> {
-    let jobs = Api::<Job>::default_namespaced(client.clone());
-    jobs.delete_collection(&DeleteParams::background(), &ListParams::default()).await?;
+    let (how, all) = (DeleteParams::background(), ListParams::default());
+    Api::<Job>::default_namespaced(client.clone()).delete_collection(&how, &all).await?;
+    // These are left only where a law was broken.
+    due_runs::api(&client).delete_collection(&how, &all).await?;
+    Api::<Pod>::default_namespaced(client.clone()).delete_collection(&how, &all.clone().labels(strays::TAKEN_FROM)).await?;
     let pods = Api::<Pod>::all(client);
     loop {
-        let list = pods.list(&ListParams::default()).await?;
+        let list = pods.list(&all).await?;
         if list.items.is_empty() {
             return Ok(());
         }
-        next(pods.clone(), list.metadata.resource_version.unwrap_or_default())
+        next(&pods, &all, &list.metadata.resource_version.unwrap_or_default())
             .await
             .with_context(|| format!("these Pods do not go: {}", json!(list.items)))?;
     }
-}
-
-/// Waits for the next event after this revision.
-async fn next<K>(api: Api<K>, revision: String) -> Result<()>
-where
-    K: Resource + Clone + DeserializeOwned + std::fmt::Debug,
-{
-    // A bookmark every minute would look like progress.
-    let stream = api.watch(&WatchParams::default().disable_bookmarks(), &revision).await?;
-    pin_mut!(stream);
-    tokio::time::timeout(STUCK, stream.next()).await.with_context(|| format!("nothing happened for {STUCK:?}"))?;
-    Ok(())
 }

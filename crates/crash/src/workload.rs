@@ -7,7 +7,9 @@ use std::path::Path;
 
 use k8s_openapi::api::batch::v1::Job;
 use rand::{Rng, rngs::StdRng, seq::IndexedRandom};
-use serde_json::json;
+use serde_json::{Value, json};
+
+use crate::audit::CONTROLLER_UID;
 
 /// What sort of Job.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -69,28 +71,35 @@ pub fn job(name: &str, shape: Shape, evidence: &Path, random: &mut StdRng) -> Re
         Shape::Restarted => json!({"completions": 1, "backoffLimit": 1000}),
         Shape::Endless => json!({"parallelism": random.random_range(1..3), "backoffLimit": 1000}),
     };
-    let restart = if shape == Shape::Restarted { "OnFailure" } else { "Never" };
-    spec["template"] = json!({"spec": {
-        "restartPolicy": restart,
+    spec["template"] = template(SCRIPT, evidence, &[("SHAPE", &format!("{shape:?}")), ("LINES", &lines.to_string()), ("PAUSE", pause)]);
+    spec["template"]["spec"]["automountServiceAccountToken"] = json!(random.random_bool(0.5));
+    if shape == Shape::Restarted {
+        spec["template"]["spec"]["restartPolicy"] = json!("OnFailure");
+    }
+    serde_json::from_value(json!({"metadata": {"name": name, "annotations": short_backoff()}, "spec": spec}))
+}
+
+/// Of Pods that run a script. It has these variables, the uids `POD` and `JOB`, and the directory `/evidence`.
+pub fn template(script: &str, evidence: &Path, variables: &[(&str, &str)]) -> Value {
+    let fields = [("POD", "metadata.uid".to_owned()), ("JOB", format!("metadata.labels['{CONTROLLER_UID}']"))];
+    let fields = fields.into_iter().map(|(name, path)| json!({"name": name, "valueFrom": {"fieldRef": {"fieldPath": path}}}));
+    let variables = variables.iter().map(|(name, value)| json!({"name": name, "value": value}));
+    json!({"spec": {
+        "restartPolicy": "Never",
         "terminationGracePeriodSeconds": 5,
-        "automountServiceAccountToken": random.random_bool(0.5),
         "volumes": [{"name": "evidence", "hostPath": {"path": evidence}}],
         "containers": [{
             "name": "main",
             "image": "busybox",
             "imagePullPolicy": "IfNotPresent",
-            "command": ["sh", "-c", SCRIPT],
-            "env": [
-                {"name": "POD", "valueFrom": {"fieldRef": {"fieldPath": "metadata.uid"}}},
-                {"name": "JOB", "valueFrom": {"fieldRef": {"fieldPath": "metadata.labels['batch.kubernetes.io/controller-uid']"}}},
-                {"name": "SHAPE", "value": format!("{shape:?}")},
-                {"name": "LINES", "value": lines.to_string()},
-                {"name": "PAUSE", "value": pause},
-            ],
+            "command": ["sh", "-c", script],
+            "env": Vec::from_iter(fields.chain(variables)),
             "volumeMounts": [{"name": "evidence", "mountPath": "/evidence"}],
         }],
-    }});
-    // The delays between retries are not what is looked at here.
-    let annotations = json!({"piecework.dev/backoff-base": "10ms", "piecework.dev/backoff-cap": "100ms"});
-    serde_json::from_value(json!({"metadata": {"name": name, "annotations": annotations}, "spec": spec}))
+    }})
+}
+
+/// Annotations of a Job: the delays between retries are not what is looked at here.
+pub fn short_backoff() -> Value {
+    json!({"piecework.dev/backoff-base": "10ms", "piecework.dev/backoff-cap": "100ms"})
 }

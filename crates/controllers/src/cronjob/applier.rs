@@ -71,6 +71,7 @@ impl Applier {
         plan.events.into_iter().filter(news).for_each(|event| run.tell(event));
         let mut is_history_left = false;
         for stage in plan.stages {
+            let name = name_of(&stage);
             match stage {
                 Stage::WriteStatus { status, events } => {
                     run.write_status(status).await?;
@@ -84,12 +85,27 @@ impl Applier {
                 Stage::DeleteHistory(jobs) => is_history_left = !run.delete_history(jobs).await,
                 Stage::Start(start) => run.start(*start).await?,
             }
+            run.passed(name);
         }
         Ok(is_history_left)
     }
 }
 
+fn name_of(stage: &Stage) -> &'static str {
+    match stage {
+        Stage::WriteStatus { .. } => "WriteStatus",
+        Stage::DeleteJobs(_) => "DeleteJobs",
+        Stage::DeleteHistory(_) => "DeleteHistory",
+        Stage::Start(_) => "Start",
+    }
+}
+
 impl Run<'_> {
+    /// The crash driver lets servers die at these lines.
+    fn passed(&self, stage: &str) {
+        tracing::trace!(cron_job = self.cron_job.metadata.name, stage, "applied");
+    }
+
     fn tell(&self, event: Event) {
         self.applier.tell(&self.cron_job, event);
     }
@@ -161,6 +177,7 @@ impl Run<'_> {
                 return Err(error);
             }
         };
+        self.passed("CreateJob");
         self.write_status(child::started(&start.status, &job, start.planned)).await?;
         self.applier.written.doubt(&uid, None);
         Ok(())
