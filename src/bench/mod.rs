@@ -16,12 +16,13 @@ use std::path::PathBuf;
 
 use anyhow::bail;
 use clap::{Args, Subcommand};
+use tokio::sync::watch;
 
 use fleet::Fleet;
 use piecework_node::limits::DEFAULT_MAX_PODS;
-use report::Report;
+use report::{Figure, Report};
 
-use crate::store::options::StoreOptions;
+use crate::{signals, store::options::StoreOptions};
 
 /// What to measure.
 #[derive(Debug, Clone, Subcommand)]
@@ -203,39 +204,52 @@ pub struct NodesOptions {
 pub async fn main(options: BenchOptions) -> anyhow::Result<()> {
     let mut report = Report::default();
     for _ in 0..options.rounds.max(1) {
-        let (servers, cluster, nodes) = match &options.measurement {
-            Measurement::Job(job) => (&job.servers, job.cluster.kubeconfig.as_deref(), job.nodes.nodes),
-            Measurement::Jobs { jobs, cluster } => (&jobs.servers, cluster.kubeconfig.as_deref(), jobs.nodes.nodes),
-            Measurement::Footprint(jobs) => (&jobs.servers, None, jobs.nodes.nodes),
-            Measurement::Writes(writes) => (&writes.servers, writes.cluster.kubeconfig.as_deref(), 0),
-            Measurement::Overload(overload) => (&overload.servers, None, overload.nodes.nodes),
-            Measurement::Watches(watches) => {
-                report.add(watches::run(watches, options.work_dir.as_deref()).await?);
-                continue;
-            }
-            Measurement::Containers(containers) => {
-                report.add(containers::run(containers, options.work_dir.as_deref()).await?);
-                continue;
-            }
-        };
-        if cluster.is_some() && options.rounds > 1 {
-            bail!("--rounds: each round needs a new cluster, so with --kubeconfig there is only one");
-        }
-        let fleet = Fleet::start(options.work_dir.as_deref(), servers, cluster, nodes).await?;
-        let figures = match &options.measurement {
-            Measurement::Job(job) => jobs::one(&fleet, job).await,
-            Measurement::Jobs { jobs, .. } => jobs::many(&fleet, jobs).await,
-            Measurement::Footprint(jobs) => footprint::run(&fleet, jobs).await,
-            Measurement::Writes(writes) => writes::run(&fleet, writes).await,
-            Measurement::Overload(overload) => overload::run(&fleet, overload).await,
-            Measurement::Watches(_) | Measurement::Containers(_) => Ok(Vec::new()),
-        };
-        fleet.stop().await?;
-        report.add(figures?);
+        report.add(round(&options).await?);
     }
     report.print();
     match &options.json {
         Some(path) => report.write(path),
         None => Ok(()),
+    }
+}
+
+/// Also one that is interrupted leaves nothing: a store can have some GiB by then.
+async fn round(options: &BenchOptions) -> anyhow::Result<Vec<Figure>> {
+    let work_dir = options.work_dir.as_deref();
+    let (servers, cluster, nodes) = match &options.measurement {
+        Measurement::Job(job) => (&job.servers, job.cluster.kubeconfig.as_deref(), job.nodes.nodes),
+        Measurement::Jobs { jobs, cluster } => (&jobs.servers, cluster.kubeconfig.as_deref(), jobs.nodes.nodes),
+        Measurement::Footprint(jobs) => (&jobs.servers, None, jobs.nodes.nodes),
+        Measurement::Writes(writes) => (&writes.servers, writes.cluster.kubeconfig.as_deref(), 0),
+        Measurement::Overload(overload) => (&overload.servers, None, overload.nodes.nodes),
+        Measurement::Watches(watches) => return until(signals::shutdown()?, watches::run(watches, work_dir)).await,
+        Measurement::Containers(containers) => return containers::run(containers, work_dir).await,
+    };
+    if cluster.is_some() && options.rounds > 1 {
+        bail!("--rounds: each round needs a new cluster, so with --kubeconfig there is only one");
+    }
+    let interrupted = signals::shutdown()?;
+    let fleet = Fleet::start(work_dir, servers, cluster, nodes).await?;
+    let figures = until(interrupted, measure(&fleet, &options.measurement)).await;
+    fleet.stop().await?;
+    figures
+}
+
+async fn measure(fleet: &Fleet, measurement: &Measurement) -> anyhow::Result<Vec<Figure>> {
+    match measurement {
+        Measurement::Job(job) => jobs::one(fleet, job).await,
+        Measurement::Jobs { jobs, .. } => jobs::many(fleet, jobs).await,
+        Measurement::Footprint(jobs) => footprint::run(fleet, jobs).await,
+        Measurement::Writes(writes) => writes::run(fleet, writes).await,
+        Measurement::Overload(overload) => overload::run(fleet, overload).await,
+        Measurement::Watches(_) | Measurement::Containers(_) => Ok(Vec::new()),
+    }
+}
+
+async fn until<T>(mut interrupted: watch::Receiver<bool>, work: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
+    tokio::select! {
+        biased;
+        _ = interrupted.wait_for(|interrupted| *interrupted) => bail!("interrupted"),
+        done = work => done,
     }
 }
