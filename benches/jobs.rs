@@ -10,7 +10,7 @@ mod support;
 
 use support::Row;
 
-/// Measured in every round.
+/// A round of these takes some three minutes.
 const SHORT: [&[&str]; 6] = [
     &["job", "--completions=10000"],
     &["job", "--completions=100000"],
@@ -19,7 +19,7 @@ const SHORT: [&[&str]; 6] = [
     &["job", "--completions=1000", "--parallelism=8"],
     &["job", "--completions=1000", "--parallelism=8", "--behind=5000"],
 ];
-/// Measured once, unless `BENCH_LONG_ROUNDS` asks for more: together they take three quarters of an hour.
+/// And of these three quarters of an hour, so `BENCH_LONG_ROUNDS` may ask for fewer.
 const LONG: [&[&str]; 11] = [
     &["job", "--completions=1000000"],
     &["footprint", "--jobs=100000", "--nodes=1"],
@@ -37,8 +37,9 @@ const LONG: [&[&str]; 11] = [
 ];
 
 fn main() {
-    let short = (0..support::setting("BENCH_ROUNDS", 5)).flat_map(|_| SHORT);
-    let long = (0..support::setting("BENCH_LONG_ROUNDS", 1)).flat_map(|_| LONG);
+    let rounds = support::setting("BENCH_ROUNDS", 5);
+    let short = (0..rounds).flat_map(|_| SHORT);
+    let long = (0..support::setting("BENCH_LONG_ROUNDS", rounds)).flat_map(|_| LONG);
     let (mut rows, mut load) = (Vec::<Row>::new(), Row::of_load());
     for arguments in short.chain(long) {
         load.values.push(support::load());

@@ -22,6 +22,9 @@ use crate::idle_memory::processor_time;
 
 /// After so long without work a server counts as idle.
 const REST: Duration = Duration::from_secs(60);
+/// From the end of a new server's first rest until that of its third, by when it has renewed its watches and done all else that it does now
+/// and then. The code for that is in memory from then on, Jobs or none: some 2 MiB.
+const SETTLING: Duration = Duration::from_secs(120);
 /// One after the other. In the first a server frees what the Jobs took, and in the third their history; in the others it has nothing to do.
 const PAUSES: [(Duration, &str); 4] = [
     (REST, "a minute later"),
@@ -35,16 +38,20 @@ const DELETED_AT_ONCE: u32 = 2000;
 pub async fn run(fleet: &Fleet, options: &JobsOptions) -> anyhow::Result<Vec<Figure>> {
     let what = format!("{} finished Jobs deleted", options.jobs);
     let before = Idle::after(REST).await;
+    let settled = Idle::after(SETTLING).await;
     let mut figures = jobs::many(fleet, options).await?;
     let begun = Instant::now();
     delete_all(fleet.client().await?).await?;
     figures.push(Figure::new(format!("{what}: until their Pods are gone"), begun.elapsed().as_secs_f64(), "s"));
     figures.extend(before.figures(&what, "before them, server and simulated nodes"));
+    figures.extend(settled.figures(&what, "before them, three minutes old"));
     for (pause, when) in PAUSES {
         let after = Idle::after(pause).await;
         figures.extend(after.figures(&what, when));
-        figures.push(Figure::new(format!("{what}: memory {when} / before them"), after.memory / before.memory, "x"));
-        figures.push(Figure::new(format!("{what}: processor {when} / before them"), after.processor / before.processor, "x"));
+        for (idle, then) in [(&before, "before them"), (&settled, "before them, three minutes old")] {
+            figures.push(Figure::new(format!("{what}: memory {when} / {then}"), after.memory / idle.memory, "x"));
+            figures.push(Figure::new(format!("{what}: processor {when} / {then}"), after.processor / idle.processor, "x"));
+        }
         figures.extend(fleet.store_mebibytes().map(|size| Figure::new(format!("{what}: the store's file {when}"), size, "MiB")));
     }
     Ok(figures)
