@@ -23,7 +23,7 @@ use crate::idle_memory::processor_time;
 /// After so long without work a server counts as idle.
 const REST: Duration = Duration::from_secs(60);
 /// From the end of a new server's first rest until that of its third, by when it has renewed its watches and done all else that it does now
-/// and then. The code for that is in memory from then on, Jobs or none: some 2 MiB.
+/// and then. The code for that is in memory from then on, Jobs or none: 1 or 2 MiB.
 const SETTLING: Duration = Duration::from_secs(120);
 /// One after the other. In the first a server frees what the Jobs took, and in the third their history; in the others it has nothing to do.
 const PAUSES: [(Duration, &str); 4] = [
