@@ -6,12 +6,12 @@
 use std::{path::Path, pin::pin};
 
 use anyhow::{Context, anyhow};
-use futures::StreamExt;
+use futures::{StreamExt, stream};
 use k8s_openapi::api::batch::v1::Job;
 use kube::{Api, api::PostParams};
 use piecework_images::{ImageStore, host};
 use serde_json::json;
-use tokio::time::Instant;
+use tokio::{sync::watch, time::Instant};
 
 use super::{
     ContainersOptions,
@@ -31,8 +31,13 @@ use crate::{
 /// Seconds after which a Job of one container counts as one that cannot start.
 const START_DEADLINE_SECONDS: i64 = 60;
 
-pub async fn run(options: &ContainersOptions, work_dir: Option<&Path>) -> anyhow::Result<Vec<Figure>> {
-    let mut interrupts = pin!(signals::interrupts()?);
+pub async fn run(
+    options: &ContainersOptions,
+    work_dir: Option<&Path>,
+    mut interrupted: watch::Receiver<bool>,
+) -> anyhow::Result<Vec<Figure>> {
+    // Also a terminal that is closed: containers would outlive this process.
+    let mut interrupts = pin!(stream::select(stream::once(signals::raised(&mut interrupted)), signals::interrupts()?));
     let data = data_directory::prepare(options.data_dir.clone())?;
     let (images, host_image) = (data.join("images"), host::is_named(&options.image));
     let base = work_dir.unwrap_or(&data);

@@ -202,9 +202,11 @@ pub struct NodesOptions {
 }
 
 pub async fn main(options: BenchOptions) -> anyhow::Result<()> {
+    // One for all rounds: a signal between two of them would be lost.
+    let interrupted = signals::shutdown()?;
     let mut report = Report::default();
     for _ in 0..options.rounds.max(1) {
-        report.add(round(&options).await?);
+        report.add(round(&options, interrupted.clone()).await?);
     }
     report.print();
     match &options.json {
@@ -214,7 +216,7 @@ pub async fn main(options: BenchOptions) -> anyhow::Result<()> {
 }
 
 /// Also one that is interrupted leaves nothing: a store can have some GiB by then.
-async fn round(options: &BenchOptions) -> anyhow::Result<Vec<Figure>> {
+async fn round(options: &BenchOptions, interrupted: watch::Receiver<bool>) -> anyhow::Result<Vec<Figure>> {
     let work_dir = options.work_dir.as_deref();
     let (servers, cluster, nodes) = match &options.measurement {
         Measurement::Job(job) => (&job.servers, job.cluster.kubeconfig.as_deref(), job.nodes.nodes),
@@ -222,13 +224,12 @@ async fn round(options: &BenchOptions) -> anyhow::Result<Vec<Figure>> {
         Measurement::Footprint(jobs) => (&jobs.servers, None, jobs.nodes.nodes),
         Measurement::Writes(writes) => (&writes.servers, writes.cluster.kubeconfig.as_deref(), 0),
         Measurement::Overload(overload) => (&overload.servers, None, overload.nodes.nodes),
-        Measurement::Watches(watches) => return until(signals::shutdown()?, watches::run(watches, work_dir)).await,
-        Measurement::Containers(containers) => return containers::run(containers, work_dir).await,
+        Measurement::Watches(watches) => return until(interrupted, watches::run(watches, work_dir)).await,
+        Measurement::Containers(containers) => return containers::run(containers, work_dir, interrupted).await,
     };
     if cluster.is_some() && options.rounds > 1 {
         bail!("--rounds: each round needs a new cluster, so with --kubeconfig there is only one");
     }
-    let interrupted = signals::shutdown()?;
     let fleet = Fleet::start(work_dir, servers, cluster, nodes).await?;
     let figures = until(interrupted, measure(&fleet, &options.measurement)).await;
     fleet.stop().await?;
