@@ -15,7 +15,7 @@ const SEED: u64 = 20261217;
 
 #[test]
 fn crashes_lose_nothing_repeat_nothing_and_leave_nothing() {
-    let summary = crashes(Agent::InServer, 36);
+    let summary = crashes(Agent::InServer, 38);
     // The rounds are enough for every named point, and there was a spawner to kill.
     assert!(summary.at_points.values().all(|deaths| *deaths > 0), "{summary:?}");
     assert!(summary.spawners_killed > 0 && summary.work.runs > 0, "{summary:?}");

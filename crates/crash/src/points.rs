@@ -30,7 +30,7 @@ pub enum Files {
     Intents,
 }
 
-const ALL: [Point; 18] = [
+const ALL: [Point; 19] = [
     Point::AfterSync(Files::Log),
     Point::AfterStage("CreatePods"),
     Point::BeforeSync(Files::Intents),
@@ -49,6 +49,7 @@ const ALL: [Point; 18] = [
     Point::AfterStage("DeletePods"),
     Point::BeforeSync(Files::Database),
     Point::AfterCronJobStage("DeleteHistory"),
+    Point::AfterCronJobStage("DeleteJobs"),
 ];
 
 /// All that a server gets to. One without an agent starts no containers.

@@ -121,7 +121,7 @@ impl User {
         match due_runs::step(client, &self.evidence).await? {
             Step::Absent => {
                 self.asked += 1;
-                due_runs::create(client, self.asked, &self.evidence).await?;
+                due_runs::create(client, self.asked, self.done.runs.is_multiple_of(2), &self.evidence).await?;
             }
             Step::Waits(_) => {}
             Step::Ran => self.done.runs += 1,
