@@ -164,7 +164,7 @@ pub async fn run(
         never = keeper.watch(), if keeps_house => match never {},
         never = machine::readiness::watch(|| context.runtime.obstacle(), obstacle), if keeps_house => match never {},
         // Without a farewell: the Node is the other one's.
-        superseded = heartbeat.run(node.clone()) => {
+        superseded = heartbeat.run(&node) => {
             // So are its Pods: nobody would ever end what runs of them here.
             if let Err(error) = drain(&*context.runtime).await {
                 tracing::warn!(%error, "containers of a node that is another agent's now are left");

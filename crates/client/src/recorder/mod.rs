@@ -35,6 +35,8 @@ pub const QUEUED_EVENTS: usize = 1024;
 pub const QUEUED_NORMAL_EVENTS: usize = 512;
 /// After so long without a note a recorder is at rest. Longer than the five minutes after which Pods that wait are told so again.
 pub const RECORDER_REST: Duration = Duration::from_secs(360);
+/// The same while it remembers as many Events as it may. It is forgetting some anyway then, and most are of a flood that has passed.
+pub const FULL_RECORDER_REST: Duration = Duration::from_secs(30);
 /// Events, kinds of them and objects that it then still remembers.
 pub const REMEMBERED_AT_REST: usize = 128;
 /// Longer messages are cut, in bytes: the API refuses them.
@@ -157,7 +159,8 @@ impl Recorder {
 
 async fn run(mut inbox: mpsc::Receiver<Item>, mut writer: Writer, pace: Arc<Mutex<Pace>>) {
     loop {
-        let item = match timeout(RECORDER_REST, inbox.recv()).await {
+        let rest = if writer.is_full() { FULL_RECORDER_REST } else { RECORDER_REST };
+        let item = match timeout(rest, inbox.recv()).await {
             Ok(item) => item,
             Err(_) => {
                 writer.rest();

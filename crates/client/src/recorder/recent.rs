@@ -22,6 +22,10 @@ impl<V: Copy, const LIMIT: usize> Recent<V, LIMIT> {
         self.0.binary_search_by_key(&identity, |(known, _)| *known)
     }
 
+    pub(super) fn is_full(&self) -> bool {
+        self.0.len() >= LIMIT
+    }
+
     pub(super) fn get(&self, identity: Identity) -> Option<(Timestamp, V)> {
         let (time, value) = self.0[self.place(identity).ok()?].1;
         Some((Timestamp::from_microsecond(time).ok()?, value))
@@ -29,7 +33,7 @@ impl<V: Copy, const LIMIT: usize> Recent<V, LIMIT> {
 
     pub(super) fn insert(&mut self, identity: Identity, time: Timestamp, value: V) {
         let time = time.as_microsecond();
-        if self.0.len() >= LIMIT
+        if self.is_full()
             && self.place(identity).is_err()
             && let Some((earliest, _)) = self.0.iter().min_by_key(|(_, (time, _))| time)
         {

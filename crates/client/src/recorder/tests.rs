@@ -99,6 +99,29 @@ async fn repeats_fold_and_others_do_not() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn only_a_full_recorder_forgets_soon() {
+    let (soon, late) = (FULL_RECORDER_REST + Duration::from_secs(1), RECORDER_REST + Duration::from_secs(1));
+    let few = 2 * REMEMBERED_AT_REST;
+    for (events, silence, folds) in [(few, soon, true), (few, late, false), (FOLDED_EVENTS, soon, false)] {
+        let (server, clock) = (FakeServer::default(), SetClock::new());
+        let recorder = Recorder::new(server.client(), "c", clock.clone());
+        for number in 0..events {
+            clock.advance(1);
+            recorder.publish(note(&number.to_string(), "m"));
+            recorder.flush().await;
+        }
+        tokio::time::advance(silence).await;
+        tokio::task::yield_now().await;
+        // The newest are remembered in any case.
+        for number in [0, events - 1] {
+            recorder.publish(note(&number.to_string(), "m"));
+        }
+        recorder.flush().await;
+        assert_eq!(server.objects("events").len(), events + usize::from(!folds), "{events} Events, {silence:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn an_expired_event_starts_anew() {
     let server = FakeServer::default();
     let recorder = Recorder::new(server.client(), "c", SetClock::new());

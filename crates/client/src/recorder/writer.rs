@@ -51,6 +51,11 @@ impl Writer {
         Writer { client, source, dropped, given_up: 0, folds: Folds::default(), similar: Similar::default(), last_named: 0 }
     }
 
+    /// Whether it has to forget an Event to remember another.
+    pub(super) fn is_full(&self) -> bool {
+        self.folds.is_full()
+    }
+
     pub(super) fn rest(&mut self) {
         self.folds.keep_latest(super::REMEMBERED_AT_REST);
         self.similar.rest();

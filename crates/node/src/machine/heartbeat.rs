@@ -54,29 +54,35 @@ impl Heartbeat {
     }
 
     /// Renews the Lease and, rarely, the Node's conditions. Ends when the Node is another agent's: both would run each Pod.
-    pub async fn run(&self, mut node: Node) -> Error {
+    ///
+    /// No Node is kept from one round to the next: one that was read in a busy time lies strewn over a hundred pages of memory.
+    pub async fn run(&self, announced: &Node) -> Error {
+        let mut uid = uid_of(announced).to_owned();
         let mut backoff = Backoff::new(RetryLimits { base: NODE_RETRY_BASE, cap: NODE_RETRY_CAP });
         // Nobody looks at the machine before it is announced.
         let (mut written, mut told) = (Instant::now(), Pressures::new());
         let period = Duration::from_secs(self.lease_seconds.max(1).unsigned_abs().into()) / LEASE_RENEWALS;
         let mut pressures = self.pressures.clone();
         loop {
-            let renewed = lease::renew(&self.client, &node, self.lease_seconds, self.clock.now()).await;
+            let renewed = lease::renew(&self.client, &self.announcement.name, &uid, self.lease_seconds, self.clock.now()).await;
             let pressed = self.pressures.borrow().clone();
             let shown = self.nodes().get(&self.announcement.name).await;
             if shown.as_ref().is_ok_and(|shown| self.announcement.is_anothers(shown)) {
                 return Error::Superseded(self.announcement.name.clone());
             }
             // Also without a Lease: who writes its Node lives.
-            let is_wrong = shown.as_ref().map_or_else(is_not_found, |shown| {
-                // The Lease of a Node that somebody has replaced is garbage.
-                shown.metadata.uid != node.metadata.uid || is_outdated(shown, self.obstacle.borrow().is_none())
-            });
+            let is_wrong = shown.map_or_else(
+                |error| is_not_found(&error),
+                |shown| {
+                    // The Lease of a Node that somebody has replaced is garbage.
+                    uid_of(&shown) != uid || is_outdated(&shown, self.obstacle.borrow().is_none())
+                },
+            );
             let mut outcome = renewed.map_err(|error| format!("the Lease was not renewed; trying again: {}", plain(&error)));
             if pressed != told || written.elapsed() >= NODE_STATUS_PERIOD || is_wrong {
                 // Once in each round: without its Lease the node would be given up.
                 match timeout(NODE_WRITE_TIMEOUT, self.write_node(false)).await {
-                    Ok(Ok(new)) => (node, written, told) = (new, Instant::now(), pressed),
+                    Ok(Ok(new)) => (uid, written, told) = (uid_of(&new).to_owned(), Instant::now(), pressed),
                     Ok(Err(error)) => outcome = Err(format!("the Node was not written; trying again: {}", plain(&error))),
                     Err(_) => outcome = Err("the Node was not written in time; trying again".into()),
                 }
@@ -139,6 +145,10 @@ impl Heartbeat {
     }
 }
 
+fn uid_of(node: &Node) -> &str {
+    node.metadata.uid.as_deref().unwrap_or_default()
+}
+
 /// Whether the Node says something wrong: somebody has declared it unknown while it could not be heard, or gave it resources that are not
 /// allocatable yet.
 fn is_outdated(node: &Node, is_ready: bool) -> bool {
@@ -179,7 +189,7 @@ mod tests {
         let node = serde_json::from_value(announcement().node()).unwrap();
         tokio::select! {
             biased;
-            error = heartbeat.run(node) => Err(error),
+            error = heartbeat.run(&node) => Err(error),
             seen = checks => Ok(seen),
         }
     }

@@ -4,7 +4,6 @@
 
 use jiff::Timestamp;
 use k8s_openapi::api::coordination::v1::{Lease, LeaseSpec};
-use k8s_openapi::api::core::v1::Node;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{MicroTime, ObjectMeta, OwnerReference};
 use kube::Api;
 use kube::api::PostParams;
@@ -14,39 +13,32 @@ use serde_json::json;
 
 use crate::shell::context::COMPONENT;
 
-/// Renews; creates it first if it isn't there.
-pub async fn renew(client: &kube::Client, node: &Node, seconds: i32, now: Timestamp) -> Result<(), kube::Error> {
-    let name = node.metadata.name.as_deref().unwrap_or_default();
+/// Renews; creates it first if it isn't there. `name` and `uid` are the Node's.
+pub async fn renew(client: &kube::Client, name: &str, uid: &str, seconds: i32, now: Timestamp) -> Result<(), kube::Error> {
     let api: Api<Lease> = Api::namespaced(client.clone(), NAMESPACE);
     let renewed = Patch::Merge(json!({"spec": {
         "holderIdentity": name, "leaseDurationSeconds": seconds, "renewTime": MicroTime(now),
     }}));
     match patch(&api, name, COMPONENT, &renewed).await {
         Ok(_) => Ok(()),
-        Err(error) if is_not_found(&error) => api.create(&PostParams::default(), &new_lease(node, seconds, now)).await.map(drop),
+        Err(error) if is_not_found(&error) => api.create(&PostParams::default(), &new_lease(name, uid, seconds, now)).await.map(drop),
         Err(error) => Err(error),
     }
 }
 
 /// Owned by the Node, so that it goes with it.
-fn new_lease(node: &Node, seconds: i32, now: Timestamp) -> Lease {
-    let name = node.metadata.name.clone();
-    let owner = OwnerReference {
-        api_version: "v1".into(),
-        kind: "Node".into(),
-        name: name.clone().unwrap_or_default(),
-        uid: node.metadata.uid.clone().unwrap_or_default(),
-        ..OwnerReference::default()
-    };
+fn new_lease(name: &str, uid: &str, seconds: i32, now: Timestamp) -> Lease {
+    let owner =
+        OwnerReference { api_version: "v1".into(), kind: "Node".into(), name: name.into(), uid: uid.into(), ..OwnerReference::default() };
     Lease {
         metadata: ObjectMeta {
-            name: name.clone(),
+            name: Some(name.into()),
             namespace: Some(NAMESPACE.into()),
             owner_references: Some(vec![owner]),
             ..ObjectMeta::default()
         },
         spec: Some(LeaseSpec {
-            holder_identity: name,
+            holder_identity: Some(name.into()),
             lease_duration_seconds: Some(seconds),
             renew_time: Some(MicroTime(now)),
             ..LeaseSpec::default()
