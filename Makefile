@@ -59,7 +59,7 @@ fuzz:           ## every decoder under hostile input, guided by coverage, a minu
 	@scripts/setup build fuzz
 	scripts/fuzz $(or $(FUZZ_SECONDS),60)
 
-bench:          ## the measurements of benches/, of the release build (or of PIECEWORK_PROGRAM); some five hours, two with `BENCH_LONG_ROUNDS=1`: a table, and JSON in target/bench
+bench:          ## the measurements of benches/, of the release build (or of PIECEWORK_PROGRAM); some four hours, 80 minutes with `BENCH_LONG_ROUNDS=1`: a table, and JSON in target/bench
 	@scripts/setup build run bench
 	$(CARGO) bench --locked --bench spine
 	$(CARGO) bench --locked --bench containers
