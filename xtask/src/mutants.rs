@@ -1,16 +1,16 @@
-//! `cargo xtask mutants`: breaks one rule of `crates/reconcile` at a time and looks whether a test of that crate notices.
+//! `cargo xtask mutants`: breaks one rule of `crates/reconcile` at a time, and checks that a test of
+//! that crate fails.
 //!
-//! In: the rules of the table, each a text in a source file and what to put in its place. Out: a table; an error when a broken rule passes
-//! its tests.
-//! Never: leaves a broken rule behind: the file is restored before the next one, also after an interrupt of the tests.
+//! Mutations are applied to a copy in `target/mutants`, so the checkout is never modified, even
+//! when the command is killed.
 
 use std::{
-    fs,
+    fs::{self, File},
     path::{Path, PathBuf},
-    process::{Command, Stdio},
+    process::{Command, Output},
 };
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, ensure};
 
 struct Rule {
     name: &'static str,
@@ -64,51 +64,109 @@ const RULES: [Rule; 21] = [
     rule("9.7 the protection against mass failure", "node.rs", "outage: lost == seen.len()", "outage: false"),
 ];
 
-fn sources() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("../crates/reconcile/src")
+const SOURCES: &str = "crates/reconcile/src";
+
+impl Rule {
+    /// Returns `source` with this rule broken.
+    fn mutate(&self, source: &str) -> Result<String> {
+        ensure!(source.matches(self.text).count() == 1, "{}: expected exactly one {:?}; update the rule", self.file, self.text);
+        Ok(source.replace(self.text, self.broken))
+    }
+}
+
+fn checkout() -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("..")
 }
 
 pub fn main() -> Result<()> {
-    if !passes()? {
-        bail!("the tests of piecework-reconcile fail as they are");
-    }
-    let mut unnoticed = 0;
+    let copy = CheckoutCopy::create(&checkout().join("target/mutants"))?;
+    ensure!(copy.run_tests()?, "the tests of piecework-reconcile fail without any mutation");
+    let mut survivors = 0;
     for rule in &RULES {
-        let noticed = !broken(rule)?;
-        unnoticed += usize::from(!noticed);
-        println!("| {} | {} | {} |", rule.name, rule.file, if noticed { "a test fails" } else { "NOBODY NOTICES" });
+        let survived = copy.with_mutation(rule, || copy.run_tests()).context(rule.name)?;
+        survivors += usize::from(survived);
+        println!("| {} | {} | {} |", rule.name, rule.file, if survived { "SURVIVED" } else { "caught" });
     }
-    if unnoticed > 0 {
-        bail!("{unnoticed} of {} broken rules pass all tests", RULES.len());
-    }
-    println!("{} broken rules, each noticed", RULES.len());
+    ensure!(survivors == 0, "{survivors} of {} mutants pass all tests", RULES.len());
+    println!("all {} mutants were caught", RULES.len());
     Ok(())
 }
 
-/// Whether the tests pass without the rule.
-fn broken(rule: &Rule) -> Result<bool> {
-    let path = sources().join(rule.file);
-    let source = fs::read_to_string(&path).with_context(|| format!("read {}", path.display()))?;
-    if source.matches(rule.text).count() != 1 {
-        bail!("{}: {:?} must be there exactly once", rule.file, rule.text);
-    }
-    fs::write(&path, source.replace(rule.text, rule.broken))?;
-    let outcome = passes();
-    fs::write(&path, source).with_context(|| format!("{} was not restored", path.display()))?;
-    outcome
+/// A copy of the checkout, including uncommitted changes.
+struct CheckoutCopy {
+    root: PathBuf,
+    /// Cargo's target directory. It is kept between runs, so dependencies are built only once.
+    target: PathBuf,
+    _lock: File,
 }
 
-/// Whether the fast tests of the crate pass. A rule that does not compile any more is a mistake in the table.
-fn passes() -> Result<bool> {
-    let cargo = |arguments: &[&str]| -> Result<bool> {
-        let mut command = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
-        command.args(arguments).env("PROPTEST_CASES", "200").stdout(Stdio::null()).stderr(Stdio::null());
-        Ok(command.status().context("cargo")?.success())
-    };
-    // The binary has no library, so only reconcile's tests are built; but its features are, so that no dependency is built another time.
-    let tests = ["test", "--locked", "--package", "piecework-reconcile", "--package", "piecework", "--lib"];
-    if !cargo(&[&tests[..], &["--no-run"]].concat())? {
-        bail!("piecework-reconcile does not compile");
+impl CheckoutCopy {
+    /// Copies all files that git does not ignore to `directory/source`, replacing an earlier copy.
+    fn create(directory: &Path) -> Result<Self> {
+        fs::create_dir_all(directory)?;
+        let lock = File::create(directory.join("lock"))?;
+        lock.try_lock().with_context(|| format!("another run is using {}", directory.display()))?;
+        let root = directory.join("source");
+        if root.exists() {
+            fs::remove_dir_all(&root).with_context(|| format!("failed to remove {}", root.display()))?;
+        }
+        let arguments = ["ls-files", "-z", "--cached", "--others", "--exclude-standard"];
+        let listing = Command::new("git").args(arguments).current_dir(checkout()).output().context("failed to run git")?;
+        ensure!(listing.status.success(), "git ls-files failed: {}", String::from_utf8_lossy(&listing.stderr));
+        for name in str::from_utf8(&listing.stdout)?.split_terminator('\0') {
+            let (from, to) = (checkout().join(name), root.join(name));
+            // git also lists deleted files until the deletion is staged.
+            if from.is_file() {
+                fs::create_dir_all(to.parent().unwrap_or(&root))?;
+                fs::copy(from, to).with_context(|| format!("failed to copy {name}"))?;
+            }
+        }
+        Ok(Self { root, target: directory.join("target"), _lock: lock })
     }
-    cargo(&tests)
+
+    /// Calls `action` while `rule` is broken in the copy.
+    fn with_mutation<T>(&self, rule: &Rule, action: impl FnOnce() -> Result<T>) -> Result<T> {
+        let path = self.root.join(SOURCES).join(rule.file);
+        let source = fs::read_to_string(&path).with_context(|| format!("failed to read {}", path.display()))?;
+        fs::write(&path, rule.mutate(&source)?)?;
+        let outcome = action();
+        fs::write(&path, source)?;
+        outcome
+    }
+
+    /// Returns whether the crate's unit tests pass. A build failure is an error, not a caught mutant.
+    fn run_tests(&self) -> Result<bool> {
+        let build = self.run_cargo_test(&["--no-run"])?;
+        ensure!(build.status.success(), "failed to build piecework-reconcile:\n{}", String::from_utf8_lossy(&build.stderr));
+        Ok(self.run_cargo_test(&[])?.status.success())
+    }
+
+    fn run_cargo_test(&self, options: &[&str]) -> Result<Output> {
+        Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()))
+            .args(["test", "--locked", "--package", "piecework-reconcile", "--lib"])
+            .args(options)
+            .current_dir(&self.root)
+            .env("CARGO_TARGET_DIR", &self.target)
+            .env("PROPTEST_CASES", "200")
+            .output()
+            .context("failed to run cargo")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_rule_changes_the_copy_and_not_the_checkout() {
+        let directory = tempfile::tempdir().unwrap();
+        let copy = CheckoutCopy::create(directory.path()).unwrap();
+        for rule in &RULES {
+            let read = |root: &Path| fs::read_to_string(root.join(SOURCES).join(rule.file)).unwrap();
+            let original = read(&checkout());
+            let (in_checkout, in_copy) = copy.with_mutation(rule, || Ok((read(&checkout()), read(&copy.root)))).unwrap();
+            assert!(in_checkout == original && in_copy != original, "{}", rule.name);
+            assert!(read(&copy.root) == original, "{} was not reverted", rule.name);
+        }
+    }
 }
