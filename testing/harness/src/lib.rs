@@ -1,0 +1,79 @@
+//! A harness for tests that depend on the host: privileges, programs or kernel features.
+//!
+//! Rust's built-in harness decides at compile time which tests are ignored, so a test that returns
+//! early on an unsuitable host counts as passed. Here a test declares its [`Requirement`]s, and is
+//! reported as ignored when one is missing. When the `CI` environment variable is set, missing
+//! privileges and programs fail the test instead.
+//!
+//! Set `harness = false` for the test target in `Cargo.toml`, then:
+//!
+//! ```no_run
+//! use piecework_harness::{host_test, main};
+//!
+//! #[host_test(Root, Program("nft"))]
+//! fn lists_the_ruleset() {
+//!     let status = std::process::Command::new("nft").args(["list", "ruleset"]).status();
+//!     assert!(status.unwrap().success());
+//! }
+//! ```
+//!
+//! Suites that build their list of tests at run time call [`guard`] on each one.
+
+mod requirement;
+
+use std::{env, panic, thread};
+
+#[doc(hidden)]
+pub use inventory;
+use libtest_mimic::{Arguments, Trial};
+pub use piecework_harness_macros::host_test;
+pub use requirement::Requirement;
+
+/// A test that [`host_test`] has registered.
+#[doc(hidden)]
+pub struct Registration {
+    pub path: &'static str,
+    pub requirements: &'static [Requirement],
+    pub body: fn(),
+}
+
+inventory::collect!(Registration);
+
+impl Registration {
+    fn to_trial(&'static self) -> Trial {
+        let name = self.path.split_once("::").map_or(self.path, |(_crate, name)| name);
+        let trial = Trial::test(name, move || {
+            // Tests change their thread's namespaces and credentials, so threads are not reused.
+            let outcome = thread::Builder::new().name(name.to_owned()).spawn(self.body)?.join();
+            outcome.map_err(|payload| panic::resume_unwind(payload))
+        });
+        guard(trial, self.requirements)
+    }
+}
+
+/// Runs the [`host_test`]s that the command line selects, then exits the process.
+pub fn main() {
+    let mut arguments = Arguments::from_args();
+    arguments.test_threads = arguments.test_threads.or_else(|| env::var("RUST_TEST_THREADS").ok()?.parse().ok());
+    let mut trials: Vec<_> = inventory::iter::<Registration>().map(Registration::to_trial).collect();
+    trials.sort_by(|left, right| left.name().cmp(right.name()));
+    libtest_mimic::run(&arguments, trials).exit();
+}
+
+/// Returns `trial` unchanged if the host meets all `requirements`.
+///
+/// Otherwise returns an ignored test and prints the reason, or a failing test if `CI` is set and
+/// a privilege or program is missing.
+pub fn guard(trial: Trial, requirements: &[Requirement]) -> Trial {
+    let missing: Vec<_> = requirements.iter().filter(|requirement| !requirement.is_met()).collect();
+    if missing.is_empty() {
+        return trial;
+    }
+    let reason = format!("requires {}", missing.iter().map(ToString::to_string).collect::<Vec<_>>().join(" and "));
+    let in_ci = env::var_os("CI").is_some_and(|value| !value.is_empty());
+    if in_ci && missing.iter().any(|requirement| requirement.is_mandatory_in_ci()) {
+        return Trial::test(trial.name(), move || Err(format!("{reason}; CI must run `make test` as root").into()));
+    }
+    eprintln!("skipping {}: {reason}", trial.name());
+    trial.with_ignored_flag(true)
+}
