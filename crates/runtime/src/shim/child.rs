@@ -9,6 +9,8 @@ use std::{
     panic::AssertUnwindSafe,
 };
 
+use nix::sched::{CloneFlags, unshare};
+
 use super::command::{self, Report};
 use crate::{Error, error::Context as _, linux::process};
 
@@ -16,17 +18,6 @@ use crate::{Error, error::Context as _, linux::process};
 const CLONE_INTO_CGROUP: u64 = 1 << 33;
 /// Exit code of a child that has reported why there is no program.
 const FAILED: i32 = 127;
-
-/// Which memory a child has until it executes its program.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Memory {
-    /// A copy of its parent's, as after fork(2).
-    Copied,
-    /// Its parent's own, who stands still meanwhile, as after vfork(2): no page is copied, and none has to be given back. Whoever could
-    /// trace the child would have the parent. What the child allocates stays. One that is killed in the middle of that may leave the
-    /// allocator broken: the parent may crash then, and should in any case not go on for long.
-    Borrowed,
-}
 
 pub struct Child {
     pub pid: i32,
@@ -39,18 +30,20 @@ impl Child {
     ///
     /// `work` runs in the child, and returns only the reason why there is no program. It gets the pipe for that reason, which it has to
     /// leave open; its other end is closed when the parent has ended, and the child has closed its own copy.
-    pub fn start(
-        flags: u64,
-        cgroup: Option<BorrowedFd<'_>>,
-        memory: Memory,
-        work: impl Fn(BorrowedFd<'_>) -> String,
-    ) -> Result<Self, Error> {
+    ///
+    /// The child gets a copy of the caller's memory, as with fork(2), so it may allocate, and the
+    /// caller is unaffected if it is killed.
+    ///
+    /// # Errors
+    /// If the caller has other threads, `flags` has anything but new mount and PID namespaces, the
+    /// clone fails, or `work` returns.
+    pub fn start(flags: u64, cgroup: Option<BorrowedFd<'_>>, work: impl Fn(BorrowedFd<'_>) -> String) -> Result<Self, Error> {
         let (report, report_end) = Report::pair().context(|| "make a pipe".into())?;
         let in_child = || {
             let why = std::panic::catch_unwind(AssertUnwindSafe(|| work(report_end.as_fd())));
             command::report(report_end.as_raw_fd(), &why.unwrap_or_else(|_| "the shim's child panicked".into()));
         };
-        let child = clone(flags, cgroup, memory, &in_child).context(|| "make a process in its namespaces".into())?;
+        let child = clone(flags, cgroup, &in_child).context(|| "make a process in its namespaces".into())?;
         drop(report_end);
         report.wait().inspect_err(|_| child.kill())?;
         Ok(child)
@@ -78,14 +71,12 @@ pub fn reap(pid: i32) -> io::Result<(i32, Option<i32>)> {
     Ok((signal.map_or(libc::WEXITSTATUS(status), |signal| 128 + signal), signal))
 }
 
-/// The whole life of a child, unless it executes a program.
-extern "C" fn live(work: &&dyn Fn()) -> ! {
-    work();
-    // SAFETY: ends the process without running what was registered by the process that it was cloned from.
-    unsafe { libc::_exit(FAILED) }
-}
-
-fn clone(flags: u64, cgroup: Option<BorrowedFd<'_>>, memory: Memory, work: &dyn Fn()) -> io::Result<Child> {
+fn clone(flags: u64, cgroup: Option<BorrowedFd<'_>>, work: &dyn Fn()) -> io::Result<Child> {
+    if flags & !((libc::CLONE_NEWNS | libc::CLONE_NEWPID) as u64) != 0 {
+        return Err(io::Error::other(format!("unsupported clone flags {flags:#x}")));
+    }
+    // A no-op that fails if another thread shares this address space; see unshare(2).
+    unshare(CloneFlags::CLONE_VM).map_err(|error| io::Error::other(format!("only a single-threaded process may fork: {error}")))?;
     let mut pidfd: libc::c_int = -1;
     // SAFETY: an all-zero structure is a valid one.
     let mut arguments: libc::clone_args = unsafe { std::mem::zeroed() };
@@ -96,51 +87,38 @@ fn clone(flags: u64, cgroup: Option<BorrowedFd<'_>>, memory: Memory, work: &dyn 
         arguments.flags |= CLONE_INTO_CGROUP;
         arguments.cgroup = cgroup.as_raw_fd() as u64;
     }
-    let pid = match memory {
-        Memory::Copied => with_copy(arguments, work),
-        Memory::Borrowed => with_borrowed(arguments, work),
-    }?;
-    // SAFETY: the kernel has just made this descriptor, nobody else owns it.
-    Ok(Child { pid, handle: unsafe { OwnedFd::from_raw_fd(pidfd) } })
-}
-
-fn with_copy(arguments: libc::clone_args, work: &dyn Fn()) -> io::Result<i32> {
-    // SAFETY: without CLONE_VM the child has its own memory, as after fork; there is one thread, so no lock is held by another. The kernel
-    // reads the structure and writes one descriptor.
+    // SAFETY: as checked above, the child shares neither memory nor descriptors, and no other
+    // thread can hold a lock. The kernel reads `arguments` and writes `pidfd`.
     match unsafe { libc::syscall(libc::SYS_clone3, &raw const arguments, size_of::<libc::clone_args>()) } {
-        0 => live(&work),
-        pid if pid > 0 => Ok(pid as i32),
+        0 => {
+            work();
+            // SAFETY: exits without running the parent's exit handlers.
+            unsafe { libc::_exit(FAILED) }
+        }
+        // SAFETY: the kernel has just created this descriptor, so it has no other owner.
+        pid if pid > 0 => Ok(Child { pid: pid as i32, handle: unsafe { OwnedFd::from_raw_fd(pidfd) } }),
         _ => Err(io::Error::last_os_error()),
     }
 }
 
-/// libc has no `clone3`, and a function that the child returned from would spoil the stack for the parent.
-#[cfg(target_arch = "x86_64")]
-fn with_borrowed(mut arguments: libc::clone_args, work: &dyn Fn()) -> io::Result<i32> {
-    arguments.flags |= (libc::CLONE_VM | libc::CLONE_VFORK) as u64;
-    let result: i64;
-    // SAFETY: for the parent this is a call of `live` that never happened: it stands still until the child has executed a program or ended,
-    // so the memory has one user at a time. The child stays below the stack pointer, where a block without `nostack` may call functions,
-    // and never leaves the block.
-    unsafe {
-        std::arch::asm!(
-            "syscall",
-            "test rax, rax",
-            "jnz 2f",
-            "mov rdi, rdx",
-            "call {live}",
-            "2:",
-            live = sym live,
-            inlateout("rax") libc::SYS_clone3 => result,
-            in("rdi") &raw const arguments,
-            in("rsi") size_of::<libc::clone_args>(),
-            in("rdx") &raw const work,
-            clobber_abi("C"),
-        );
-    }
-    if result < 0 { Err(io::Error::from_raw_os_error(-result as i32)) } else { Ok(result as i32) }
-}
+#[cfg(test)]
+mod tests {
+    use super::*;
 
-/// A copy does the same, only more slowly.
-#[cfg(not(target_arch = "x86_64"))]
-use with_copy as with_borrowed;
+    fn start_error(flags: i32) -> String {
+        Child::start(flags as u64, None, |_| "the child ran".into()).err().unwrap().to_string()
+    }
+
+    #[test]
+    fn rejects_flags_that_share_state_with_the_child() {
+        for flag in [libc::CLONE_VM | libc::CLONE_VFORK, libc::CLONE_FILES] {
+            assert!(start_error(flag).contains("unsupported clone flags"));
+        }
+    }
+
+    #[test]
+    fn rejects_a_caller_with_other_threads() {
+        let error = std::thread::spawn(|| start_error(0)).join().unwrap();
+        assert!(error.contains("single-threaded"), "{error}");
+    }
+}

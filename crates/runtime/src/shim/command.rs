@@ -43,7 +43,6 @@ impl Report {
 pub fn report(fd: RawFd, text: &str) {
     // SAFETY: the descriptor stays open in this process for as long as it lives, and `ManuallyDrop` keeps it so.
     let mut file = ManuallyDrop::new(unsafe { File::from_raw_fd(fd) });
-    // No more than a pipe takes at once: a parent that has lent its memory reads only afterwards.
     let _ = file.write_all(&text.as_bytes()[..text.len().min(MAX_REPORT_BYTES)]);
 }
 

@@ -20,7 +20,7 @@ use nix::{
 };
 
 use super::{
-    child::{Child, Memory, reap},
+    child::{Child, reap},
     control::{self, Reply},
     init,
     program::Program,
@@ -96,7 +96,7 @@ fn start(directory: &Path, control: &UnixStream) -> Result<Started, Error> {
     setns(plan.container.as_fd(), CloneFlags::CLONE_NEWPID).context(|| "join the container's processes".into())?;
     let cgroup = cgroup_tree::birthplace(plan.layout, |controller| plan.cgroup(controller))?;
     let work = |report: BorrowedFd<'_>| inside(&plan, &streams, control, report);
-    let Child { pid, handle } = Child::start(0, cgroup.as_ref().map(|file| file.as_fd()), Memory::Copied, work)?;
+    let Child { pid, handle } = Child::start(0, cgroup.as_ref().map(|file| file.as_fd()), work)?;
     // The program's ends are the program's alone.
     drop(streams);
     Ok(Started { child: Pid::from_raw(pid), handle, ends_with_caller: request.ends_with_caller })

@@ -16,7 +16,6 @@ use nix::{
 };
 
 use super::{
-    child::Memory,
     program::Program,
     root::Root,
     standard_streams::{Far, Installed},
@@ -26,9 +25,6 @@ use crate::{
     error::Context as _,
     linux::{cgroup::Layout, cgroup_tree, records::Intent},
 };
-
-/// A memory limit that is enough for what the kernel makes before a program runs, in bytes.
-const START_MEMORY_BYTES: i64 = 8 << 20;
 
 /// What the first process is made of.
 pub struct Init<'a> {
@@ -67,13 +63,6 @@ pub fn clone_flags(intent: &Intent, root: &Root) -> Result<u64, Error> {
     let holder = intent.processes.as_ref().ok_or_else(gone)?.open().context(|| "open the Pod's process namespace".into())?;
     setns(holder.ok_or_else(gone)?, CloneFlags::CLONE_NEWPID).context(|| "join the Pod's process namespace".into())?;
     Ok(new)
-}
-
-/// Nobody of a container may come near a first process that has the shim's memory, and the kernel does not end one for lack of memory.
-pub fn memory(intent: &Intent) -> Memory {
-    let limits = [&intent.spec.resources, &intent.sandbox.spec.resources].map(|resources| resources.memory_limit_bytes);
-    let has_room = limits.into_iter().flatten().all(|limit| limit <= 0 || limit >= START_MEMORY_BYTES);
-    if intent.has_own_processes() && has_room { Memory::Borrowed } else { Memory::Copied }
 }
 
 impl Init<'_> {

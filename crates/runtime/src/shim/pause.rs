@@ -15,11 +15,7 @@ use nix::{
     unistd::{Gid, Uid},
 };
 
-use super::{
-    capabilities,
-    child::{Child, Memory},
-    empty_namespace, kernel, run,
-};
+use super::{capabilities, child::Child, empty_namespace, kernel, run};
 use crate::{
     Error,
     error::Context as _,
@@ -62,7 +58,7 @@ fn make(directory: &Path, cgroup: &str) -> Result<(), Error> {
             unsafe { libc::pause() };
         }
     };
-    let holder = Child::start(flags, home.as_ref().map(AsFd::as_fd), Memory::Copied, hold)?;
+    let holder = Child::start(flags, home.as_ref().map(AsFd::as_fd), hold)?;
     let holder = ProcessIdentity::of(holder.pid).context(|| "read the identity of the pause process".into())?;
     records::write(&directory.join(records::PROCESSES), &holder, false).context(|| "write processes.json".into())
 }

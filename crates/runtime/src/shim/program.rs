@@ -134,7 +134,7 @@ impl Program {
     }
 }
 
-/// The variables of a program. All but `HOME` are made in the shim: what a child allocates in borrowed memory is never given back.
+/// The variables of a program. All but `HOME` are made in the shim; `HOME` depends on the image.
 struct Environment {
     variables: Vec<CString>,
     /// Where `HOME` goes if none is given.

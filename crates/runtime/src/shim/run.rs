@@ -159,7 +159,7 @@ fn claim_and_run(directory: &Path, report: &File) -> Result<Attended, Error> {
     if !roots::may_serve_again(&intent.root) {
         roots::discard(&intent.root);
     }
-    // A first process that ended before it had a program may have left borrowed memory in any state.
+    // As a precaution, a shim is reused only after an ordinary exit.
     let may_serve_again = intent.has_own_processes() && exit.start_error.is_none() && exit.signal.is_none();
     recorded.map(|()| Attended { attendance, may_serve_again })
 }
@@ -229,10 +229,8 @@ fn start(directory: &Path, intent: &Intent, layout: &Layout) -> Result<Started, 
     let flags = init::clone_flags(intent, &init.root)?;
     // Where it shares its processes, others see the child before it has given up its rights: they must not trace it. The exec ends this.
     nix::sys::prctl::set_dumpable(false).context(|| "hide the shim".into())?;
-    let child = Child::start(flags, cgroup.as_ref().map(|file| file.as_fd()), init::memory(intent), |report| init.become_program(report));
-    // A child that borrowed this memory has allowed them for it.
-    super::without_large_pages();
-    let (child, started_at) = (child?, clock::now());
+    let child = Child::start(flags, cgroup.as_ref().map(|file| file.as_fd()), |report| init.become_program(report))?;
+    let started_at = clock::now();
     let scratch = init.root.scratch;
     drop(init.streams);
     let streams = near.connect().inspect_err(|_| child.kill())?;

@@ -60,8 +60,7 @@ fn prepare(option: Option<&OsStr>) -> io::Result<OwnedFd> {
     if option != Some(OsStr::new(SEALED)) {
         return Err(seal());
     }
-    // SAFETY: the agent has put the socket there, and nobody else in this process uses it; /dev/null takes its place at once.
-    let socket = unsafe { OwnedFd::from_raw_fd(libc::fcntl(libc::STDIN_FILENO, libc::F_DUPFD_CLOEXEC, 3)) };
+    let socket = io::stdin().as_fd().try_clone_to_owned()?;
     // SAFETY: this process has just begun: it owns no others. What the server was started with is nothing for those who come from here.
     unsafe { kernel::close_all_but(socket.as_fd()) }?;
     run::replace(&File::open("/dev/null")?, libc::STDIN_FILENO)?;
