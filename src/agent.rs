@@ -34,8 +34,16 @@ pub async fn main(options: AgentOptions) -> anyhow::Result<()> {
     let wish = &options.node;
     let owner = node_directory::Owner { node: &name, cluster: "", runtime: &wish.runtime };
     node_directory::check(&state, &owner)?;
-    let containers =
-        Containers::open(&wish.runtime, &state, &state.join("images"), wish.mirrors(), wish.allow_host_image, wish.cni()).await?;
+    let containers = Containers::open(
+        &wish.runtime,
+        &state,
+        &state.join("images"),
+        wish.mirrors(),
+        wish.allow_host_image,
+        wish.cni(),
+        wish.default_ulimit.clone(),
+    )
+    .await?;
 
     let joined = tokio::select! {
         biased;

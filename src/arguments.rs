@@ -268,6 +268,10 @@ pub struct RunOptions {
     /// Let Pods have the image piecework.dev/host: this machine's root filesystem, copy-on-write.
     #[arg(long, conflicts_with = "attach")]
     pub allow_host_image: bool,
+    /// Resource limit for every container, such as nofile=200000 or memlock=unlimited; may be
+    /// repeated [default: nofile=65536:1048576, or as much as the host allows].
+    #[arg(long, value_name = "NAME=SOFT[:HARD]", conflicts_with = "attach")]
+    pub default_ulimit: Vec<piecework_runtime::Rlimit>,
     /// Where images are kept and the ephemeral server works [default: as for `server`].
     #[arg(long, value_name = "DIR")]
     pub data_dir: Option<PathBuf>,

@@ -13,7 +13,7 @@ use anyhow::{Context, bail};
 use piecework_images::{ImageStore, host::HostImage};
 use piecework_node::Images;
 use piecework_runtime::{
-    Runtime,
+    Rlimit, Runtime,
     cri::CriRuntime,
     linux::{LinuxOptions, LinuxRuntime, cni::Places},
     rootless,
@@ -45,6 +45,7 @@ impl Containers {
         mirrors: BTreeMap<String, Vec<String>>,
         host_image: bool,
         cni: Option<Places>,
+        rlimits: Vec<Rlimit>,
     ) -> anyhow::Result<Self> {
         outlive_containers();
         let root = state.join("runtime");
@@ -52,6 +53,9 @@ impl Containers {
             RuntimeChoice::Cri(_) if host_image => bail!("--allow-host-image needs piecework's own runtime, not --runtime cri=..."),
             RuntimeChoice::Cri(_) if cni.is_some() => {
                 bail!("--cni-conf-dir needs piecework's own runtime: the one behind --runtime cri=... has a CNI configuration of its own")
+            }
+            RuntimeChoice::Cri(_) if !rlimits.is_empty() => {
+                bail!("--default-ulimit needs piecework's own runtime: with --runtime cri=..., set the limits on that runtime's service")
             }
             RuntimeChoice::Cri(socket) => {
                 let runtime = CriRuntime::open(socket, &root).await?;
@@ -65,7 +69,7 @@ impl Containers {
             }
             RuntimeChoice::Own => {
                 let shim = rootless::program();
-                let own = LinuxRuntime::open(LinuxOptions { root, shim, shim_args: vec!["shim".into()], cni })?;
+                let own = LinuxRuntime::open(LinuxOptions { root, shim, shim_args: vec!["shim".into()], cni, rlimits })?;
                 let mut images = ImageStore::open(store)?.with_mirrors(mirrors);
                 let mounted = data_directory::host_image(state);
                 // What an earlier process was allowed counts no more.

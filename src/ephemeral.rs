@@ -73,7 +73,13 @@ fn abandoned(base: &Path) -> Vec<(PathBuf, File)> {
 async fn remove(directory: &Path) -> anyhow::Result<()> {
     let root = directory.join("runtime");
     if root.exists() {
-        let runtime = LinuxRuntime::open(LinuxOptions { root, shim: "/proc/self/exe".into(), shim_args: vec!["shim".into()], cni: None })?;
+        let runtime = LinuxRuntime::open(LinuxOptions {
+            root,
+            shim: "/proc/self/exe".into(),
+            shim_args: vec!["shim".into()],
+            cni: None,
+            rlimits: Vec::new(),
+        })?;
         piecework_node::drain(runtime.as_ref()).await?;
         runtime.close_empty().await?;
     }

@@ -7,7 +7,7 @@ use std::{collections::BTreeMap, path::PathBuf, time::Duration};
 use anyhow::bail;
 use clap::Args;
 use piecework_node::{Eviction, Housekeeping, pressure::threshold};
-use piecework_runtime::linux::cni::Places;
+use piecework_runtime::{Rlimit, linux::cni::Places};
 
 use piecework_cli::options::duration;
 
@@ -52,6 +52,10 @@ pub struct NodeOptions {
     /// nearly all files of this machine.
     #[arg(long)]
     pub allow_host_image: bool,
+    /// Resource limit for every container, such as nofile=200000 or memlock=unlimited; may be
+    /// repeated [default: nofile=65536:1048576, or as much as the host allows].
+    #[arg(long, value_name = "NAME=SOFT[:HARD]")]
+    pub default_ulimit: Vec<Rlimit>,
     /// Below which remains of memory, disk, inodes and process numbers Pods are evicted: SIGNAL<QUANTITY or SIGNAL<PERCENT%, separated by
     /// commas. Signals: memory.available, nodefs.available, nodefs.inodesFree, imagefs.available, imagefs.inodesFree, pid.available. Empty:
     /// never.

@@ -10,7 +10,7 @@ use std::{
 
 use piecework_apiserver::{NodeLossTolerations, STORE_LIMIT_BYTES};
 use piecework_node::Housekeeping;
-use piecework_runtime::linux::cni::Places;
+use piecework_runtime::{Rlimit, linux::cni::Places};
 
 use crate::{node_options::RuntimeChoice, store::StorePlan};
 
@@ -46,6 +46,8 @@ pub struct Plan {
     pub host_image: bool,
     /// Whose plugins make the Pods' network, if not the runtime itself.
     pub cni: Option<Places>,
+    /// Resource limits of every container.
+    pub rlimits: Vec<Rlimit>,
     /// Where requests are logged, if anywhere.
     pub audit_log: Option<PathBuf>,
     /// Where tokens of people are, if anywhere.
@@ -75,6 +77,7 @@ impl Plan {
             runtime: RuntimeChoice::Own,
             host_image: false,
             cni: None,
+            rlimits: Vec::new(),
             audit_log: None,
             tokens: None,
         }

@@ -37,6 +37,7 @@ pub async fn main(options: RunOptions) -> anyhow::Result<ExitCode> {
         images: base.join("images"),
         agent: true,
         host_image: options.allow_host_image,
+        rlimits: options.default_ulimit,
         ..Plan::short_lived(ephemeral.path().to_path_buf(), StorePlan::Discarded, controller_options(&options.jobs))
     };
     let mut house = House::start(plan).await?;

@@ -44,6 +44,7 @@ pub async fn main(options: ServerOptions) -> anyhow::Result<()> {
         runtime: options.node.runtime.clone(),
         host_image: options.node.allow_host_image,
         cni: options.node.cni(),
+        rlimits: options.node.default_ulimit.clone(),
         names: options.tls_san,
         node_ip: options.node_ip,
         agent_port: options.agent_port,

@@ -2,6 +2,8 @@
 //! real kubectl.
 #![allow(clippy::unwrap_used)]
 
+#[path = "pods/containers.rs"]
+mod containers;
 mod fixture;
 
 use std::{
@@ -29,6 +31,12 @@ const CHECKS: &[(&str, Check)] = &[
     ("directories of any depth", deep_directories),
     ("files that come and change", files_of_a_config_map),
     ("claims", claims),
+    ("containers: etc files", containers::etc_files_are_shared),
+    #[cfg(target_arch = "x86_64")]
+    ("containers: 32-bit programs", containers::i386_programs_run_under_the_filter),
+    ("containers: image volumes", containers::image_volumes_are_node_directories),
+    ("containers: open files", containers::open_files_follow_the_node),
+    ("containers: out of memory", containers::an_oom_kill_ends_the_container),
     ("a claim for each Pod", own_claims),
     ("resources and groups of the whole Pod", whole_pod),
     ("Services that stand for something else", services_for_others),
@@ -44,7 +52,9 @@ const OPEN_FILES: u64 = 2_000;
 fn main() {
     let start = || {
         setrlimit(Resource::RLIMIT_NOFILE, OPEN_FILES, OPEN_FILES).unwrap();
-        Server::start()
+        let server = Server::start();
+        server.import("../tests/cases/containers/with-volume-image");
+        server
     };
     suite::run(&Arguments::from_args(), start, CHECKS.iter().map(|(name, check)| (String::from(*name), newest_kubectl(), *check)));
 }

@@ -213,3 +213,21 @@ fn a_service_of_an_ordinary_user_has_cgroups() {
     assert!(left.is_empty(), "{left:?}");
     place.nothing_is_left();
 }
+
+// requires: root, uidmap
+#[test]
+fn rootless_containers_pass_the_container_cases() {
+    let place = Place::new("nobody:200000:65536\n");
+    let cases = fixture::repository().join("tests/cases/containers");
+    let layout = place.path().join("with-volume");
+    let built = Command::new(cases.join("with-volume-image")).arg(&layout).output().unwrap();
+    assert!(built.status.success(), "{}", text(&built));
+    let imported = place.piecework(&["image", "import", "--data-dir"]).arg(place.data()).arg(layout).output().unwrap();
+    assert!(imported.status.success(), "{}", text(&imported));
+    let i386 = cfg!(target_arch = "x86_64").then_some("i386-calls");
+    for name in ["sidecar-resolver", "image-volume", "image-volume-content", "open-files"].into_iter().chain(i386) {
+        let output = place.run(&fs::read_to_string(cases.join(format!("{name}.yaml"))).unwrap());
+        assert!(output.status.success(), "{name}: {}", text(&output));
+    }
+    place.nothing_is_left();
+}

@@ -19,7 +19,8 @@ async fn main() {
     let (count, parallel): (usize, usize) = (count.parse().unwrap(), parallel.parse().unwrap());
     let root = PathBuf::from(format!("/tmp/runtime/throughput-{}", std::process::id()));
     std::fs::create_dir_all(&root).unwrap();
-    let options = LinuxOptions { root: root.join("runtime"), shim: shim.into(), shim_args: vec!["shim".into()], cni: None };
+    let options =
+        LinuxOptions { root: root.join("runtime"), shim: shim.into(), shim_args: vec!["shim".into()], cni: None, rlimits: Vec::new() };
     let runtime = LinuxRuntime::open(options).unwrap();
     let own_network = network == "own";
     let permits = Arc::new(tokio::sync::Semaphore::new(parallel));

@@ -31,6 +31,7 @@ pub struct SandboxSpec {
     /// One process namespace for all containers of the Pod. Without effect with `host_pid`.
     pub share_processes: bool,
     /// One `/dev/shm` for all containers of the Pod and all their runs; otherwise each run has its own. Without effect with `host_ipc`.
+    /// The `/etc` files are shared under the same condition, also with `host_ipc`.
     pub share_memory: bool,
     /// One of its containers is privileged.
     pub privileged: bool,
@@ -79,9 +80,9 @@ pub struct ContainerSpec {
     pub mounts: Vec<Mount>,
     pub resources: Resources,
     pub security: Security,
-    /// Directories of the image that stay writable when the root filesystem is read-only.
+    /// Volumes that the image declares: directories of the node that start with the image's content.
     pub image_volumes: Vec<String>,
-    /// Beside the number of open files, which always has a limit.
+    /// Override the node's defaults.
     pub rlimits: Vec<Rlimit>,
     /// false: standard input is /dev/null. Otherwise it is what attached clients send, and nothing without them.
     pub stdin: bool,

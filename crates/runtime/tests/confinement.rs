@@ -230,11 +230,11 @@ async fn memory_and_process_limits() {
     let (exit, log) = node.run(&spec).await;
     assert!(!exit.oom_killed && log.contains("can't fork"), "{exit:?} {log}");
     let (files, expected) = if Path::new("/sys/fs/cgroup/cgroup.controllers").exists() {
-        ("cpu.weight cpu.max pids.max", "20\n50000 100000\n40\n500\n1024\n")
+        ("cpu.weight cpu.max pids.max", "20\n50000 100000\n40\n500\n")
     } else {
-        ("cpu/cpu.shares cpu/cpu.cfs_quota_us pids/pids.max", "512\n50000\n40\n500\n1024\n")
+        ("cpu/cpu.shares cpu/cpu.cfs_quota_us pids/pids.max", "512\n50000\n40\n500\n")
     };
-    let script = format!("cd /sys/fs/cgroup; cat {files} /proc/self/oom_score_adj; ulimit -n");
+    let script = format!("cd /sys/fs/cgroup; cat {files} /proc/self/oom_score_adj");
     let mut spec = node.container("p", "files", &["sh", "-c", &script]);
     spec.resources = Resources {
         pids_limit: Some(40),
@@ -252,6 +252,30 @@ async fn memory_and_process_limits() {
     let (exit, _) = node.run(&node.container("q", "oom", &["tail", "-c", "200000000", "/dev/zero"])).await;
     assert!(exit.oom_killed, "the Pod's limit holds: {exit:?}");
     node.finish(&["p", "q"]).await;
+}
+
+#[tokio::test]
+async fn an_oom_kill_under_the_pods_limit_ends_only_the_victims_container() {
+    needs_root!();
+    let node = Node::new("oom-group");
+    let mut pod = sandbox("p", false);
+    (pod.resources.memory_limit_bytes, pod.share_memory, pod.share_processes) = (Some(64 << 20), true, true);
+    node.runtime.create_sandbox(&pod).await.unwrap();
+    // With this much charged to the Pod, no container is evidently the cause.
+    node.shell("p", "ballast", "head -c 20m /dev/zero > /dev/shm/ballast; mkfifo /dev/shm/end").await;
+    let sibling = node.container("p", "sibling", &["cat", "/dev/shm/end"]);
+    node.runtime.start_container(&sibling).await.unwrap();
+    for (name, rest) in [("continues", "sleep 60; echo published"), ("exits", "true")] {
+        let script = format!("dd if=/dev/zero of=/dev/null bs=100M count=1; {rest}");
+        let mut spec = node.container("p", name, &["sh", "-c", &script]);
+        spec.resources.oom_score_adj = Some(1000);
+        let (exit, log) = node.run(&spec).await;
+        assert_eq!((exit.exit_code, exit.oom_killed, log.contains("published")), (137, true, false), "{name}");
+    }
+    node.shell("p", "end", "timeout 60 sh -c ': > /dev/shm/end'").await;
+    let exit = node.runtime.wait_container(&sibling.id).await.unwrap();
+    assert_eq!((exit.exit_code, exit.oom_killed), (0, false));
+    node.finish(&["p"]).await;
 }
 
 #[tokio::test]

@@ -135,6 +135,56 @@ async fn a_read_only_root_has_writable_volumes_of_the_image() {
 }
 
 #[tokio::test]
+async fn an_image_volume_is_an_exact_private_copy() {
+    needs_root!();
+    let node = Node::new("volume-copy");
+    let layer = node.root.join("layer");
+    fs::create_dir_all(layer.join("v")).unwrap();
+    let script = "cp /bin/busybox grep; truncate -s 1G sparse; echo end >> sparse; truncate -s 2G sparse; mkfifo fifo; \
+                  touch setuid; ln setuid link; ln -s /etc/shadow outside; chown -hR 1000:7 .; chmod 4711 setuid; chmod 2750 .";
+    assert!(std::process::Command::new("sh").args(["-ec", script]).current_dir(layer.join("v")).status().unwrap().success());
+    // File capabilities, revision 2: CAP_NET_RAW.
+    let capability: Vec<u8> = [0x0200_0001_u32, 1 << 13, 0, 0, 0].into_iter().flat_map(u32::to_le_bytes).collect();
+    xattr::set(layer.join("v/grep"), "security.capability", &capability).unwrap();
+    let script = "cd /v; stat -c '%N %A %u:%g %h %y' *; stat -c '%A %u:%g %y' .; stat -c %s sparse; test $(stat -c %b sparse) -lt 9999; \
+                  dd if=sparse bs=4 skip=268435456 count=1 2>/dev/null; ./grep CapEff /proc/self/status; mkdir written";
+    let mut logs = Vec::new();
+    for (pod, volumes) in [("plain", vec![]), ("first", vec!["/v".to_owned()]), ("second", vec!["/v".to_owned()])] {
+        node.sandbox(pod, true).await;
+        let mut spec = node.container(pod, "c", &["sh", "-ec", script]);
+        spec.layers.push(layer.clone());
+        (spec.user, spec.image_volumes) = ("app".into(), volumes);
+        let (exit, log) = node.run(&spec).await;
+        assert_eq!(exit.exit_code, 0, "{pod}: {exit:?} {log}");
+        logs.push(log);
+        node.runtime.remove_sandbox(pod).await.unwrap();
+    }
+    assert_eq!([&logs[1], &logs[2]], [&logs[0]; 2]);
+    node.finish(&[]).await;
+}
+
+#[tokio::test]
+async fn users_come_from_the_image_even_if_a_volume_hides_them() {
+    needs_root!();
+    let node = Node::new("hidden-users");
+    node.sandbox("p", false).await;
+    let etc = node.root.join("etc");
+    fs::create_dir(&etc).unwrap();
+    let check = r#"test "$(id -u) $(id -G)" = "1000 1001 29""#;
+    let mut spec = node.container("p", "c", &["sh", "-c", check]);
+    spec.user = "app".into();
+    spec.mounts = vec![Mount { source: etc, target: "/etc".into(), ..Mount::default() }];
+    let (exit, log) = node.run(&spec).await;
+    assert_eq!(exit.exit_code, 0, "{exit:?} {log}");
+    let args = std::mem::replace(&mut spec.args, vec!["sleep".into(), "100000".into()]);
+    spec.id = "p-c-1".into();
+    node.runtime.start_container(&spec).await.unwrap();
+    let process = node.runtime.exec(&spec.id, &piecework_runtime::ExecSpec { args, ..Default::default() }).await.unwrap();
+    assert_eq!(process.exit.await.unwrap(), 0);
+    node.finish(&["p"]).await;
+}
+
+#[tokio::test]
 async fn seccomp_profiles_from_files() {
     needs_root!();
     let node = Node::new("profiles");

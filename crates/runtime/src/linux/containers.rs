@@ -24,7 +24,7 @@ use super::{
     records::{self, Intent, SandboxRecord},
     roots,
     sandbox::{self, Machine},
-    shared_memory,
+    shared_etc, shared_memory,
 };
 use piecework_removal::remove_tree;
 use tokio::time::{Instant, timeout, timeout_at};
@@ -185,9 +185,10 @@ impl Shared {
             roots::make_own(&root).inspect_err(|_| roots::discard(&root))?;
         }
         let intent = Intent {
-            spec: spec.clone(),
+            spec: ContainerSpec { rlimits: [self.rlimits.as_slice(), &spec.rlimits].concat(), ..spec.clone() },
             namespaces: Pins::of(&sandbox_directory, &sandbox.spec).paths(),
             shared_memory: shared_memory::place(&sandbox_directory, &sandbox.spec),
+            shared_etc: shared_etc::directory(&sandbox_directory),
             cgroup: self.directories.cgroup_container(&spec.sandbox, &spec.id),
             shared_cgroup,
             processes,

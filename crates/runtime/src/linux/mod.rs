@@ -30,9 +30,11 @@ mod propagation;
 mod pseudo_terminal;
 pub mod records;
 mod recovery;
+pub(crate) mod rlimits;
 pub mod rootless;
 pub(crate) mod roots;
 pub(crate) mod sandbox;
+pub(crate) mod shared_etc;
 mod shared_memory;
 mod shutdown;
 pub(crate) mod spawner;
@@ -57,7 +59,7 @@ use self::{
     roots::Roots, sandbox::Machine, spawner::Spawner, trash::Trash,
 };
 use crate::{
-    ContainerSpec, ContainerStatus, Duplex, Error, ExecSpec, Exit, Process, Runtime, SandboxSpec, SandboxStatus, SandboxUsage,
+    ContainerSpec, ContainerStatus, Duplex, Error, ExecSpec, Exit, Process, Rlimit, Runtime, SandboxSpec, SandboxStatus, SandboxUsage,
     error::Context as _,
     forwarding::{AddressRange, Forwarding, PodNetwork, PodRoute},
 };
@@ -73,6 +75,8 @@ pub struct LinuxOptions {
     pub shim_args: Vec<String>,
     /// Who makes the Pods' network, if not this runtime.
     pub cni: Option<cni::Places>,
+    /// Resource limits of every container that does not specify its own.
+    pub rlimits: Vec<Rlimit>,
 }
 
 /// The runtime of this machine.
@@ -88,6 +92,7 @@ struct Shared {
     network: Network,
     spawner: Spawner,
     cni: Option<cni::Places>,
+    rlimits: Vec<Rlimit>,
     roots: Arc<Roots>,
     trash: Trash,
     locks: Locks,
@@ -104,6 +109,7 @@ impl LinuxRuntime {
     /// `Error::Unsupported` when the machine or the privileges do not suffice.
     pub fn open(options: LinuxOptions) -> Result<Arc<Self>, Error> {
         privileges::check_privileges()?;
+        rlimits::reserve(&options.rlimits)?;
         let layout = cgroup_tree::detect()?;
         let step = || format!("prepare {}", options.root.display());
         fs::create_dir_all(&options.root).context(step)?;
@@ -129,6 +135,7 @@ impl LinuxRuntime {
             network,
             spawner,
             cni: options.cni,
+            rlimits: options.rlimits,
             roots,
             trash: Trash::default(),
             locks: Locks::default(),

@@ -25,6 +25,8 @@ pub const SHIM: &str = "shim.json";
 pub const RUNNING: &str = "running.json";
 /// How it ended; written by the shim, or by the agent when the shim is gone. Not synced: a crash of the machine makes it a lost container.
 pub const EXIT: &str = "exit.json";
+/// The user as the image defines it, for programs executed later; written by the first process.
+pub const USER: &str = "user.json";
 /// A named pipe that the shim holds open while it attends to this container (`attendance`).
 pub const ATTENDANCE: &str = "attendance";
 /// The socket on which a running container's shim takes clients.
@@ -50,6 +52,9 @@ pub struct Intent {
     /// The Pod's `/dev/shm` (`shared_memory`); `None`: the container has its own, or the machine's.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub shared_memory: Option<PathBuf>,
+    /// The directory of the Pod's shared `/etc` files; `None`: the container has private copies.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub shared_etc: Option<PathBuf>,
     /// `/piecework/<root>/<pod>/<container>` below each cgroup mount.
     pub cgroup: String,
     /// The one that it enters instead for controllers of which ordinary containers share one (`cgroup_shared`).

@@ -47,6 +47,8 @@ pub const MOUNTED: &str = "mounted";
 pub const UPPER: &str = "upper";
 /// Inside: what the overlay needs beside that.
 pub const WORK: &str = "work";
+/// Inside: the volumes that the image declares.
+pub const VOLUMES: &str = "volumes";
 /// Inside, while the overlay is mounted.
 const SHOWN: &str = "shown";
 /// What an overlay may have in its upper directory when it is new; there are only directories for mounts.
@@ -311,6 +313,9 @@ fn places(spec: &ContainerSpec) -> Vec<String> {
 /// Whatever is written to an overlay changes one of these: what is in its upper directory already, or the work directory on the way there.
 /// Entries are listed anew each time: before Linux 6.13 the change times of a directory stand still for some milliseconds.
 fn change_times(directory: &Path) -> io::Result<ChangeTimes> {
+    if directory.join(VOLUMES).exists() {
+        return Err(io::Error::other("a root with image volumes is never reused"));
+    }
     let mut found = Vec::new();
     let mut waiting = vec![directory.join(UPPER), directory.join("work/work")];
     while let Some(path) = waiting.pop() {

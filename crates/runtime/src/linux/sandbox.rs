@@ -23,7 +23,7 @@ use super::{
     records::{self, EtcFile, SandboxRecord},
     rootless,
     roots::Roots,
-    shared_memory,
+    shared_etc, shared_memory,
     spawner::Spawner,
     sysctls,
 };
@@ -102,6 +102,7 @@ pub fn create(machine: Machine<'_>, spec: &SandboxSpec) -> Result<SandboxRecord,
         }
         pins.release()?;
         shared_memory::release(&directory)?;
+        shared_etc::release(&directory)?;
     }
     let cgroup = machine.directories.cgroup_sandbox(&spec.id);
     cgroup_tree::create_parent(machine.layout, &cgroup)?;
@@ -178,6 +179,7 @@ fn make(
     let given = cni.map(|places| cni::add(places, machine.directories, spec, &pins.network())).transpose()?;
     let (address, for_services) = if given.is_some() { (given, address) } else { (address, None) };
     let record = SandboxRecord { spec: spec.clone(), address, created_at: clock::now(), etc: etc(spec, address), for_services };
+    shared_etc::create(directory, &record)?;
     if spec.share_processes && !spec.host_pid {
         hold_processes(machine, &spec.id, directory)?;
     }
@@ -223,6 +225,7 @@ pub fn discard(machine: Machine<'_>, directory: &Path, address: Option<Ipv4Addr>
     }
     pins.release()?;
     shared_memory::release(directory)?;
+    shared_etc::release(directory)?;
     live::forget(machine.intents, directory, |root, secluded| machine.roots.give_back(root, secluded))?;
     let record = directory.join(records::SANDBOX);
     match fs::remove_file(&record) {

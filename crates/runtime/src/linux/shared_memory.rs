@@ -34,13 +34,17 @@ pub fn make(sandbox: &Path, spec: &SandboxSpec) -> Result<(), Error> {
 
 /// Lets go of it, if there is one; what is in it goes with the last container that has it.
 pub fn release(sandbox: &Path) -> Result<(), Error> {
-    let place = sandbox.join(NAME);
-    match umount2(&place, MntFlags::MNT_DETACH) {
+    remove_mount(&sandbox.join(NAME))
+}
+
+/// Detaches the mount at `place` and removes the directory. Idempotent.
+pub fn remove_mount(place: &Path) -> Result<(), Error> {
+    match umount2(place, MntFlags::MNT_DETACH) {
         // EINVAL: no mount, as after half a set-up.
         Ok(()) | Err(Errno::EINVAL | Errno::ENOENT) => {}
         Err(error) => return Err(error).context(|| format!("unmount {}", place.display())),
     }
-    match fs::remove_dir(&place) {
+    match fs::remove_dir(place) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error).context(|| format!("delete {}", place.display())),
         _ => Ok(()),
     }

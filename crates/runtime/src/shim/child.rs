@@ -9,9 +9,15 @@ use std::{
     panic::AssertUnwindSafe,
 };
 
-use nix::sched::{CloneFlags, unshare};
+use nix::{
+    poll::PollFlags,
+    sched::{CloneFlags, unshare},
+};
 
-use super::command::{self, Report};
+use super::{
+    command::{self, Report},
+    seccomp_listener::Listener,
+};
 use crate::{Error, error::Context as _, linux::process};
 
 /// As in the kernel; libc's constant has too few bits.
@@ -23,12 +29,14 @@ pub struct Child {
     pub pid: i32,
     /// A pidfd of it.
     pub handle: OwnedFd,
+    /// Must be served for as long as the child or its descendants run.
+    pub listener: Option<Listener>,
 }
 
 impl Child {
     /// Returns when the child has executed a program. `flags`: its new namespaces. `cgroup`: an open directory of the v2 tree.
     ///
-    /// `work` runs in the child, and returns only the reason why there is no program. It gets the pipe for that reason, which it has to
+    /// `work` runs in the child, and returns only the reason why there is no program. It gets the socket for that reason, which it has to
     /// leave open; its other end is closed when the parent has ended, and the child has closed its own copy.
     ///
     /// The child gets a copy of the caller's memory, as with fork(2), so it may allocate, and the
@@ -38,15 +46,20 @@ impl Child {
     /// If the caller has other threads, `flags` has anything but new mount and PID namespaces, the
     /// clone fails, or `work` returns.
     pub fn start(flags: u64, cgroup: Option<BorrowedFd<'_>>, work: impl Fn(BorrowedFd<'_>) -> String) -> Result<Self, Error> {
-        let (report, report_end) = Report::pair().context(|| "make a pipe".into())?;
+        let (report, report_end) = Report::pair().context(|| "create the report socket".into())?;
         let in_child = || {
             let why = std::panic::catch_unwind(AssertUnwindSafe(|| work(report_end.as_fd())));
             command::report(report_end.as_raw_fd(), &why.unwrap_or_else(|_| "the shim's child panicked".into()));
         };
-        let child = clone(flags, cgroup, &in_child).context(|| "make a process in its namespaces".into())?;
+        let mut child = clone(flags, cgroup, &in_child).context(|| "make a process in its namespaces".into())?;
         drop(report_end);
-        report.wait().inspect_err(|_| child.kill())?;
+        child.listener = report.wait().inspect_err(|_| child.kill())?;
         Ok(child)
+    }
+
+    /// Handles the `events` that poll(2) reported for the listener.
+    pub fn serve_listener(&mut self, events: PollFlags) {
+        self.listener = self.listener.take().and_then(|listener| listener.handle(events, Some(self.pid)));
     }
 
     /// Ends one that could not be started properly.
@@ -96,7 +109,7 @@ fn clone(flags: u64, cgroup: Option<BorrowedFd<'_>>, work: &dyn Fn()) -> io::Res
             unsafe { libc::_exit(FAILED) }
         }
         // SAFETY: the kernel has just created this descriptor, so it has no other owner.
-        pid if pid > 0 => Ok(Child { pid: pid as i32, handle: unsafe { OwnedFd::from_raw_fd(pidfd) } }),
+        pid if pid > 0 => Ok(Child { pid: pid as i32, handle: unsafe { OwnedFd::from_raw_fd(pidfd) }, listener: None }),
         _ => Err(io::Error::last_os_error()),
     }
 }

@@ -1,16 +1,20 @@
 //! Finding the program inside the container and reporting why it cannot be executed.
 //!
 //! In: the first argument and `PATH`, as seen from inside the container with the user's rights. Out: a path, or a text for people.
-//! Never: allocates file descriptors that survive the exec: end of file on the report pipe is what says "it runs".
+//! Never: allocates file descriptors that survive the exec: end of file on the report socket is what says "it runs".
 
 use std::{
     fs::File,
-    io::{self, Read, Write},
+    io::{self, Write},
     mem::ManuallyDrop,
-    os::fd::{FromRawFd, OwnedFd, RawFd},
+    os::{
+        fd::{AsRawFd, FromRawFd, OwnedFd, RawFd},
+        unix::net::UnixStream,
+    },
     path::{Path, PathBuf},
 };
 
+use super::{control, seccomp_listener::Listener};
 use crate::Error;
 
 /// `PATH` of a container whose image and Pod set none (the usual default of container runtimes).
@@ -18,23 +22,29 @@ pub const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bi
 /// Longest start error kept, in bytes.
 const MAX_REPORT_BYTES: usize = 4096;
 
-/// The shim's end of the pipe on which the container's init says why it cannot run.
-pub struct Report(OwnedFd);
+/// The shim's end of the socket on which the container's init says why it cannot run.
+pub struct Report(UnixStream);
 
 impl Report {
     /// The shim's end and the one for the container, which closes itself on exec.
     pub fn pair() -> io::Result<(Report, OwnedFd)> {
-        let (read, write) = nix::unistd::pipe2(nix::fcntl::OFlag::O_CLOEXEC)?;
-        Ok((Report(read), write))
+        let (read, write) = UnixStream::pair()?;
+        Ok((Report(read), write.into()))
     }
 
     /// Blocks until the program runs or has been refused.
-    pub fn wait(self) -> Result<(), Error> {
-        let mut text = Vec::new();
-        match File::from(self.0).take(MAX_REPORT_BYTES as u64).read_to_end(&mut text) {
-            Ok(0) => Ok(()),
-            Ok(_) => Err(Error::Failed(String::from_utf8_lossy(&text).into_owned())),
-            Err(error) => Err(Error::Failed(format!("read the start report: {error}"))),
+    /// Returns the listener of its seccomp filter, if it has sent one.
+    pub fn wait(self) -> Result<Option<Listener>, Error> {
+        let mut text = [0; MAX_REPORT_BYTES];
+        let mut listener = None;
+        loop {
+            let (count, mut descriptors) = control::receive(self.0.as_raw_fd(), &mut text)
+                .map_err(|error| Error::Failed(format!("read the start report: {error}")))?;
+            match descriptors.pop() {
+                Some(descriptor) => listener = Some(Listener(descriptor)),
+                None if count == 0 => return Ok(listener),
+                None => return Err(Error::Failed(String::from_utf8_lossy(&text[..count]).into_owned())),
+            }
         }
     }
 }

@@ -77,11 +77,6 @@ pub fn device_rules() -> Vec<DeviceRule> {
     general.into_iter().chain(DEVICES.iter().map(one)).collect()
 }
 
-/// Soft limit of open files: programs that use `select` break above 1024.
-pub const OPEN_FILES_SOFT: u64 = 1024;
-/// Hard limit of open files (systemd's default), if the shim's own limit is not lower.
-pub const OPEN_FILES_HARD: u64 = 524_288;
-
 #[cfg(test)]
 mod tests {
     use super::*;

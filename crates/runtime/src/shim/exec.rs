@@ -25,8 +25,10 @@ use super::{
     init,
     program::Program,
     run,
+    seccomp_listener::Listener,
     standard_streams::Installed,
     terminal,
+    user::User,
 };
 use crate::{
     Error, ExecSpec,
@@ -40,25 +42,29 @@ use crate::{
 
 /// Runs one program in the container of `directory`; the exit code of the shim process.
 pub fn run(directory: &Path, control: UnixStream) -> u8 {
+    let mut listener = None;
     let last = match start(directory, &control) {
-        Ok(Started { child, handle, ends_with_caller }) => {
+        Ok(Started { mut child, ends_with_caller }) => {
             // An agent that is gone does not hear it; the program runs all the same.
             let _ = control::say(&control, &Reply::Started);
-            if ends_with_caller {
-                end_with_caller(child, &handle, &control);
-            }
-            Reply::Exited(reap(child.as_raw()).map_or(crate::status::LOST_EXIT_CODE, |(code, _)| code))
+            supervise(&mut child, ends_with_caller.then_some(&control));
+            listener = child.listener;
+            Reply::Exited(reap(child.pid).map_or(crate::status::LOST_EXIT_CODE, |(code, _)| code))
         }
         Err(Error::NotFound(_)) => Reply::NoContainer,
         Err(error) => Reply::Refused(error.to_string()),
     };
     let _ = control::say(&control, &last);
+    drop(control);
+    // Processes that the program left in the background still use its filter.
+    while let Some(active) = listener {
+        listener = wait_for([Some(active.poll_fd())]).ok().and_then(|[events]| active.handle(events, None));
+    }
     0
 }
 
 struct Started {
-    child: Pid,
-    handle: OwnedFd,
+    child: Child,
     ends_with_caller: bool,
 }
 
@@ -72,6 +78,7 @@ struct Plan {
     /// one above.
     unified: Option<String>,
     program: Program,
+    user: Option<User>,
     tty: bool,
 }
 
@@ -96,10 +103,10 @@ fn start(directory: &Path, control: &UnixStream) -> Result<Started, Error> {
     setns(plan.container.as_fd(), CloneFlags::CLONE_NEWPID).context(|| "join the container's processes".into())?;
     let cgroup = cgroup_tree::birthplace(plan.layout, |controller| plan.cgroup(controller))?;
     let work = |report: BorrowedFd<'_>| inside(&plan, &streams, control, report);
-    let Child { pid, handle } = Child::start(0, cgroup.as_ref().map(|file| file.as_fd()), work)?;
+    let child = Child::start(0, cgroup.as_ref().map(|file| file.as_fd()), work)?;
     // The program's ends are the program's alone.
     drop(streams);
-    Ok(Started { child: Pid::from_raw(pid), handle, ends_with_caller: request.ends_with_caller })
+    Ok(Started { child, ends_with_caller: request.ends_with_caller })
 }
 
 fn plan(directory: &Path, request: &ExecSpec) -> Result<Plan, Error> {
@@ -124,7 +131,8 @@ fn plan(directory: &Path, request: &ExecSpec) -> Result<Plan, Error> {
     }
     let restricts_devices = running.restricts_devices || layout.restricts_devices();
     let program = Program::new(&spec, &intent.sandbox.spec.hostname, restricts_devices)?;
-    Ok(Plan { intent, layout, container, unified, program, tty: request.tty })
+    let user = records::read(&directory.join(records::USER)).context(|| "read user.json".into())?;
+    Ok(Plan { intent, layout, container, unified, program, user, tty: request.tty })
 }
 
 /// The child: into the container, and into its program. Returns only the reason why not.
@@ -134,7 +142,7 @@ fn inside(plan: &Plan, streams: &[OwnedFd], control: &UnixStream, report: Borrow
         [rest @ .., stdout, stderr] => Installed::pipes(rest.first(), stdout, stderr),
         _ => Err(Error::Failed("the agent handed over too few streams".into())),
     });
-    installed.map_or_else(|error| error.to_string(), |streams| plan.program.execute(streams, report))
+    installed.map_or_else(|error| error.to_string(), |streams| plan.program.execute(plan.user.clone(), streams, report))
 }
 
 fn enter(plan: &Plan) -> Result<(), Error> {
@@ -150,24 +158,38 @@ fn enter(plan: &Plan) -> Result<(), Error> {
     Ok(())
 }
 
-/// Returns when the child has ended. A caller that is gone has closed its end of the socket; it says nothing after the request.
-fn end_with_caller(child: Pid, handle: &OwnedFd, control: &UnixStream) {
-    let mut fds = [PollFd::new(handle.as_fd(), PollFlags::POLLIN), PollFd::new(control.as_fd(), PollFlags::POLLIN)];
+/// Returns when the child has exited, or has been killed because `caller` closed its socket. The
+/// caller sends nothing after its request.
+fn supervise(child: &mut Child, caller: Option<&UnixStream>) {
     loop {
-        match poll(&mut fds, PollTimeout::NONE) {
-            Err(nix::Error::EINTR) => continue,
-            Err(_) => return,
-            Ok(_) => {}
-        }
-        let ready = |fd: &PollFd<'_>| fd.revents().is_some_and(|events| !events.is_empty());
-        if ready(&fds[0]) {
+        let readable = |descriptor| PollFd::new(descriptor, PollFlags::POLLIN);
+        let fds = [
+            Some(readable(child.handle.as_fd())),
+            caller.map(|caller| readable(caller.as_fd())),
+            child.listener.as_ref().map(Listener::poll_fd),
+        ];
+        let Ok([exited, hung_up, notified]) = wait_for(fds) else { return };
+        if !exited.is_empty() {
             return;
         }
-        if ready(&fds[1]) {
+        if !hung_up.is_empty() {
             // The session that it leads; the child cannot be reaped in between, so the number is still its own.
-            let _ = nix::sys::signal::killpg(child, nix::sys::signal::Signal::SIGKILL);
-            let _ = nix::sys::signal::kill(child, nix::sys::signal::Signal::SIGKILL);
+            let _ = nix::sys::signal::killpg(Pid::from_raw(child.pid), nix::sys::signal::Signal::SIGKILL);
+            let _ = nix::sys::signal::kill(Pid::from_raw(child.pid), nix::sys::signal::Signal::SIGKILL);
             return;
+        }
+        child.serve_listener(notified);
+    }
+}
+
+/// Waits for an event on any of `fds`, and returns the events of each.
+fn wait_for<const N: usize>(fds: [Option<PollFd<'_>>; N]) -> nix::Result<[PollFlags; N]> {
+    let mut present: Vec<PollFd<'_>> = fds.iter().flatten().copied().collect();
+    while let Err(error) = poll(&mut present, PollTimeout::NONE) {
+        if error != nix::Error::EINTR {
+            return Err(error);
         }
     }
+    let mut present = present.into_iter();
+    Ok(fds.map(|fd| fd.and_then(|_| present.next()?.revents()).unwrap_or(PollFlags::empty())))
 }

@@ -1,11 +1,11 @@
 //! The container's first process, from its creation to the program.
 //!
-//! In: everything prepared by the shim. Out: the program, in its namespaces, cgroups and root; or a text on the report pipe.
+//! In: everything prepared by the shim. Out: the program, in its namespaces, cgroups and root; or a text on the report socket.
 //! Never: runs on without its shim, which is what records how it ends; returns to the caller's code.
 
 use std::{
     fs::{self, File},
-    io,
+    io::{self, Write},
     os::fd::{BorrowedFd, OwnedFd},
 };
 
@@ -19,6 +19,7 @@ use super::{
     program::Program,
     root::Root,
     standard_streams::{Far, Installed},
+    user::User,
 };
 use crate::{
     Error,
@@ -35,6 +36,8 @@ pub struct Init<'a> {
     /// To be joined.
     pub namespaces: Vec<OwnedFd>,
     pub streams: Far,
+    /// `records::USER`, open for writing.
+    pub user_record: File,
 }
 
 /// The namespaces that the Pod's containers share.
@@ -68,8 +71,8 @@ pub fn clone_flags(intent: &Intent, root: &Root) -> Result<u64, Error> {
 impl Init<'_> {
     /// In the new process: see `Child::start`.
     pub fn become_program(&self, report: BorrowedFd<'_>) -> String {
-        let Init { intent, layout, root, program, namespaces, streams } = self;
-        let enter = || -> Result<Installed, Error> {
+        let Init { intent, layout, root, program, namespaces, streams, user_record } = self;
+        let enter = || -> Result<(Installed, Option<User>), Error> {
             let _ = nix::unistd::setsid();
             nix::sys::stat::umask(Mode::from_bits_truncate(0o022));
             set_oom_score(intent.spec.resources.oom_score_adj)?;
@@ -79,17 +82,22 @@ impl Init<'_> {
             }
             // After the cgroups were entered: they are the root that this namespace shows.
             unshare(CloneFlags::CLONE_NEWCGROUP).context(|| "make a cgroup namespace".into())?;
-            root.enter(intent)?;
-            streams.install()
+            let user = root.enter(intent, || program.resolve_user().ok())?;
+            if let Some(user) = &user {
+                let step = || "record the container's user".into();
+                let mut file = user_record;
+                file.write_all(&serde_json::to_vec(user).context(step)?).context(step)?;
+            }
+            Ok((streams.install()?, user))
         };
-        enter().map_or_else(|error| error.to_string(), |streams| program.execute(streams, report))
+        enter().map_or_else(|error| error.to_string(), |(streams, user)| program.execute(user, streams, report))
     }
 }
 
 /// Without its shim nobody would record how it ends: it ends then, also while no agent is there to see to it.
 pub fn stay_with_shim(report: BorrowedFd<'_>) -> Result<(), String> {
     nix::sys::prctl::set_pdeathsig(nix::sys::signal::Signal::SIGKILL).map_err(|error| format!("tie the container to its shim: {error}"))?;
-    // A shim that had ended before has closed its end of the pipe.
+    // A shim that had ended before has closed its end of the socket.
     let mut fds = [PollFd::new(report, PollFlags::empty())];
     match poll(&mut fds, PollTimeout::ZERO) {
         Ok(0) => Ok(()),

@@ -7,24 +7,30 @@
 use std::{
     ffi::CString,
     io,
-    os::{fd::BorrowedFd, unix::ffi::OsStrExt},
+    os::{
+        fd::{AsRawFd, BorrowedFd},
+        unix::ffi::OsStrExt,
+    },
     path::Path,
     sync::Arc,
 };
 
 use nix::{
-    sys::{resource, stat::Mode},
+    sys::stat::Mode,
     unistd::{Gid, Uid},
 };
 use seccompiler::BpfProgram;
 
 use super::{
     capabilities::{self, Granted},
-    command, confinement, init, inside_root, kernel, seccomp, signals,
+    command, control, init, inside_root, kernel, seccomp, signals,
     standard_streams::Installed,
     user::{self, User},
 };
-use crate::{ContainerSpec, Error, Rlimit, linux::rootless};
+use crate::{
+    ContainerSpec, Error, Rlimit,
+    linux::{rlimits, rootless},
+};
 
 /// Mode bits that new files do not get, as the other runtimes set them.
 const UMASK: u32 = 0o022;
@@ -65,23 +71,39 @@ impl Program {
         })
     }
 
-    /// Becomes the program. `streams` are given to its user; `report` is the pipe that ties it to its shim. Returns
+    /// Looks the user up in the `/etc/passwd` and `/etc/group` that the calling process sees.
+    pub fn resolve_user(&self) -> Result<User, Error> {
+        user::resolve(Path::new("/"), &self.user, &self.groups, self.merges_groups)
+    }
+
+    /// Becomes the program. `streams` are given to its user; `report` is the socket that ties it to its shim. Returns
     /// only if that is not to be: why. All other descriptors are closed then: the caller can say so and end, no more.
-    pub fn execute(&self, streams: Installed, report: BorrowedFd<'_>) -> String {
-        let Err(why) = self.try_execute(streams, report);
+    /// Without an `image_user` the user is looked up again, since a volume may define it.
+    pub fn execute(&self, image_user: Option<User>, streams: Installed, report: BorrowedFd<'_>) -> String {
+        let Err(why) = self.try_execute(image_user, streams, report);
         why
     }
 
-    fn try_execute(&self, streams: Installed, report: BorrowedFd<'_>) -> Result<std::convert::Infallible, String> {
+    fn try_execute(
+        &self,
+        image_user: Option<User>,
+        streams: Installed,
+        report: BorrowedFd<'_>,
+    ) -> Result<std::convert::Infallible, String> {
         // SAFETY: what is still open belongs to those who have made this process, and it does not come back to them.
         unsafe { kernel::close_all_but(report) }.map_err(|error| format!("close descriptors: {error}"))?;
-        let who = user::resolve(Path::new("/"), &self.user, &self.groups, self.merges_groups).map_err(|error| error.to_string())?;
+        let who = match (image_user, self.resolve_user()) {
+            // As with containerd and runc: the IDs are the image's, `HOME` can come from a volume.
+            (Some(user), Ok(visible)) if visible.uid == user.uid => User { home: visible.home, ..user },
+            (Some(user), _) => user,
+            (None, visible) => visible.map_err(|error| error.to_string())?,
+        };
         rootless::check(who.uid, who.gid)?;
         let home = variable("HOME", &who.home)?;
         let environment = self.environment.with(&home);
         streams.give_to(who.uid).map_err(|error| format!("give the output to the container's user: {error}"))?;
         let entered = enter_directory(&self.working_directory);
-        limit_resources(&self.rlimits)?;
+        rlimits::apply(&self.rlimits)?;
         kernel::new_session_keyring().map_err(|error| format!("make a keyring (see sysctl kernel.keys.maxkeys): {error}"))?;
         nix::sys::stat::umask(Mode::from_bits_truncate(UMASK));
         self.become_user(&who)?;
@@ -96,7 +118,10 @@ impl Program {
         // Shims do without large pages, which the program would inherit.
         let _ = nix::sys::prctl::set_thp_disable(false);
         for filter in self.filters.iter() {
-            seccomp::install(filter).map_err(|error| format!("apply the seccomp filter: {error}"))?;
+            if let Some(listener) = seccomp::install(filter).map_err(|error| format!("apply the seccomp filter: {error}"))? {
+                // Only 32-bit programs need the listener, so losing it does not fail the start.
+                let _ = control::send_descriptors(report.as_raw_fd(), &[listener.as_raw_fd()]);
+            }
         }
         let error = match nix::unistd::execve(&program, &self.arguments, &environment) {
             Ok(never) => match never {},
@@ -179,41 +204,4 @@ fn enter_directory(path: &str) -> Result<(), String> {
         result => result,
     };
     entered.map_err(|error| format!("working directory {path:?}: {}", command::plain(&error)))
-}
-
-/// The number of open files, which always has a limit, and what else was asked for.
-fn limit_resources(rlimits: &[Rlimit]) -> Result<(), String> {
-    // Raising the hard limit needs a capability that the machine may withhold.
-    let own = resource::getrlimit(resource::Resource::RLIMIT_NOFILE).map_or(u64::MAX, |(_, hard)| hard);
-    let hard = own.min(confinement::OPEN_FILES_HARD);
-    let set = |kind, soft, hard| resource::setrlimit(kind, soft, hard).map_err(|error| format!("limit {kind:?}: {error}"));
-    set(resource::Resource::RLIMIT_NOFILE, hard.min(confinement::OPEN_FILES_SOFT), hard)?;
-    for limit in rlimits {
-        let kind = rlimit_kind(&limit.kind).ok_or_else(|| format!("resource limit {:?} is not known", limit.kind))?;
-        set(kind, limit.soft, limit.hard)?;
-    }
-    Ok(())
-}
-
-fn rlimit_kind(name: &str) -> Option<resource::Resource> {
-    use resource::Resource as R;
-    Some(match name {
-        "AS" => R::RLIMIT_AS,
-        "CORE" => R::RLIMIT_CORE,
-        "CPU" => R::RLIMIT_CPU,
-        "DATA" => R::RLIMIT_DATA,
-        "FSIZE" => R::RLIMIT_FSIZE,
-        "LOCKS" => R::RLIMIT_LOCKS,
-        "MEMLOCK" => R::RLIMIT_MEMLOCK,
-        "MSGQUEUE" => R::RLIMIT_MSGQUEUE,
-        "NICE" => R::RLIMIT_NICE,
-        "NOFILE" => R::RLIMIT_NOFILE,
-        "NPROC" => R::RLIMIT_NPROC,
-        "RSS" => R::RLIMIT_RSS,
-        "RTPRIO" => R::RLIMIT_RTPRIO,
-        "RTTIME" => R::RLIMIT_RTTIME,
-        "SIGPENDING" => R::RLIMIT_SIGPENDING,
-        "STACK" => R::RLIMIT_STACK,
-        _ => return None,
-    })
 }

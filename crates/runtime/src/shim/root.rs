@@ -17,6 +17,7 @@ use super::{
     confinement,
     devices::Devices,
     empty_namespace::{self, EmptyNamespace},
+    image_volumes::ImageVolume,
     inside_root,
     kernel::{self, Mounted},
     scratch::{self, Scratch},
@@ -37,6 +38,9 @@ pub struct Root {
     pub prepared: Option<OwnedFd>,
     pub scratch: Scratch,
     pub volumes: Vec<Tree>,
+    pub image_volumes: Vec<ImageVolume>,
+    /// The `/etc` files that the Pod shares.
+    pub etc: Vec<Tree>,
     pub cgroups: Vec<Tree>,
     pub devices: Devices,
     /// What the container shares with its Pod or the machine instead of having its own (such as `/dev/shm`), by target.
@@ -55,7 +59,8 @@ impl Root {
     }
 
     /// Makes it the calling process's root, in a mount namespace of its own.
-    pub fn enter(&self, intent: &Intent) -> Result<(), Error> {
+    /// Returns the result of `inspect_image`, which runs before anything is mounted over the image.
+    pub fn enter<T>(&self, intent: &Intent, inspect_image: impl FnOnce() -> T) -> Result<T, Error> {
         let security = &intent.spec.security;
         let mount_point = match self.beginning() {
             Some(empty) => {
@@ -85,6 +90,7 @@ impl Root {
         }
         kernel::pivot_root(Path::new(scratch::ROOT)).context(|| "make the overlay the root".into())?;
         // From here on every path is the container's own.
+        let inspected = inspect_image();
         for (target, kind, flags, options) in confinement::MOUNTS {
             let step = || format!("mount {target}");
             make_place(target)?;
@@ -96,18 +102,18 @@ impl Root {
         self.devices.make().context(|| "make the nodes of /dev".into())?;
         show_cgroups(&self.cgroups, &cgroups, security.privileged).context(|| format!("show the cgroup at {CGROUPS}"))?;
         hide(nothing, security.privileged, security.privileged || security.unmasked_proc)?;
-        for target in &intent.spec.image_volumes {
-            let volume = make_volume(target)?;
-            if security.read_only_root {
-                let step = || format!("make the image's volume {target} writable");
-                let itself = kernel::open_tree(Some(volume.as_fd()), Path::new(""), true).context(step)?;
-                kernel::attach_to(itself.as_fd(), volume.as_fd()).context(step)?;
+        let mut image_volumes = Vec::new();
+        for volume in &self.image_volumes {
+            if volume.populate()? {
+                image_volumes.push(volume);
             }
         }
         // (tree, target, whether it is a directory, whether it may be left out)
         let files = files.iter().map(|(tree, target)| (tree.as_fd(), target.as_str(), false, true));
         let volumes = self.volumes.iter().map(|volume| (volume.tree.as_fd(), volume.target.as_str(), volume.directory, false));
-        let mut all: Vec<_> = files.chain(volumes).collect();
+        let etc = self.etc.iter().map(|file| (file.tree.as_fd(), file.target.as_str(), false, true));
+        let image_volumes = image_volumes.iter().map(|volume| (volume.tree.as_fd(), volume.target.as_str(), true, true));
+        let mut all: Vec<_> = image_volumes.chain(etc).chain(files).chain(volumes).collect();
         // What lies below another one comes after it, or it would be hidden. Of two at one place the volume is meant.
         all.sort_by_key(|(_, target, _, _)| Path::new(target).components().count());
         for (tree, target, directory, optional) in all {
@@ -119,7 +125,7 @@ impl Root {
             kernel::set_attributes(Mounted::Path(Path::new("/")), libc::MOUNT_ATTR_RDONLY, 0, false)
                 .context(|| "make the root read-only".into())?;
         }
-        Ok(())
+        Ok(inspected)
     }
 }
 
@@ -187,16 +193,6 @@ fn show_cgroups(cgroups: &[Tree], top: &OwnedFd, privileged: bool) -> io::Result
     // With write access root inside could lift its limits.
     let read_only = if privileged { 0 } else { libc::MOUNT_ATTR_RDONLY };
     kernel::set_attributes(Mounted::Path(Path::new(CGROUPS)), flags | read_only, 0, true)
-}
-
-/// The directory that an image says is a volume, also where no layer has it. With a read-only root it is bound over itself, which keeps it
-/// writable.
-fn make_volume(target: &str) -> Result<OwnedFd, Error> {
-    let step = || format!("make the image's volume {target}");
-    if !target.starts_with('/') || target.trim_matches('/').is_empty() {
-        return Err(Error::Failed(format!("{}: not a directory below the root", step())));
-    }
-    make_directory(Path::new(target)).context(step)
 }
 
 fn make_directory(path: &Path) -> io::Result<OwnedFd> {

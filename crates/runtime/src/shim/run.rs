@@ -18,9 +18,11 @@ use super::{
     child::Child,
     confinement,
     devices::Devices,
+    image_volumes::ImageVolume,
     init::{self, Init},
     kernel,
     log::LogFile,
+    oom::OomGroup,
     program::Program,
     root::Root,
     scratch::Scratch,
@@ -134,7 +136,7 @@ fn claim_and_run(directory: &Path, report: &File) -> Result<Attended, Error> {
             Exit {
                 exit_code: ending.exit_code,
                 signal: ending.signal,
-                oom_killed: cgroup_tree::oom_kills(layout, &intent.cgroup) > 0,
+                oom_killed: ending.oom_killed || cgroup_tree::oom_kills(layout, &intent.cgroup) > 0,
                 start_error: None,
                 lost: false,
                 started_at: Some(started.started_at),
@@ -188,7 +190,7 @@ struct Started {
     scratch: Scratch,
 }
 
-fn start(directory: &Path, intent: &Intent, layout: &Layout) -> Result<Started, Error> {
+fn start(directory: &Path, intent: &Intent, layout: &'static Layout) -> Result<Started, Error> {
     let (spec, sandbox) = (&intent.spec, &intent.sandbox.spec);
     let privileged = spec.security.privileged;
     let restricts_devices = if intent.shared_cgroup.is_some() {
@@ -202,6 +204,7 @@ fn start(directory: &Path, intent: &Intent, layout: &Layout) -> Result<Started, 
     let program = program(spec, &sandbox.hostname, restricts_devices)?;
     // Before anybody is inside: nothing can hit the shim.
     cgroup_tree::limit(layout, &intent.cgroup, &spec.resources, true)?;
+    let oom = OomGroup::watch(layout, &intent.cgroup);
     let prepared = intent.root.join(roots::MOUNTED);
     let prepared = match kernel::private_tree(&prepared) {
         Ok(tree) => Some(tree),
@@ -213,10 +216,13 @@ fn start(directory: &Path, intent: &Intent, layout: &Layout) -> Result<Started, 
     }
     let (upper, work) = (intent.root.join(roots::UPPER), intent.root.join(roots::WORK));
     let own = prepared.is_none().then_some([upper.as_path(), work.as_path()]);
+    let (etc, private_etc) = trees::etc_files(intent)?;
     let root = Root {
         prepared,
-        scratch: Scratch::make(intent, own)?,
+        scratch: Scratch::make(intent, &private_etc, own)?,
         volumes: trees::volumes(&spec.mounts)?,
+        image_volumes: ImageVolume::create_all(intent)?,
+        etc,
         cgroups: trees::cgroups(intent, layout)?,
         devices: Devices::find(privileged).context(|| "find the nodes of /dev".into())?,
         shared: shared(intent)?,
@@ -224,7 +230,8 @@ fn start(directory: &Path, intent: &Intent, layout: &Layout) -> Result<Started, 
     let log = LogFile::open(&spec.log_path).context(|| format!("open log {}", spec.log_path.display()))?;
     let attachment = Attachment::open(directory)?;
     let (near, far) = standard_streams::pair(spec)?;
-    let init = Init { intent, layout, root, program, namespaces: init::open_namespaces(intent)?, streams: far };
+    let user_record = File::create(directory.join(records::USER)).context(|| "create user.json".into())?;
+    let init = Init { intent, layout, root, program, namespaces: init::open_namespaces(intent)?, streams: far, user_record };
     let cgroup = cgroup_tree::birthplace(layout, |controller| Some(intent.cgroup_for(layout, controller)))?;
     let flags = init::clone_flags(intent, &init.root)?;
     // Where it shares its processes, others see the child before it has given up its rights: they must not trace it. The exec ends this.
@@ -235,7 +242,7 @@ fn start(directory: &Path, intent: &Intent, layout: &Layout) -> Result<Started, 
     drop(init.streams);
     let streams = near.connect().inspect_err(|_| child.kill())?;
     let pid = child.pid;
-    let container = supervise::Supervised::new(child, streams, spec.stdin_once, log, attachment);
+    let container = supervise::Supervised::new(child, oom, streams, spec.stdin_once, log, attachment);
     Ok(Started { container, pid, started_at, restricts_devices, scratch })
 }
 

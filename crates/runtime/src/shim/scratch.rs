@@ -56,7 +56,8 @@ pub struct Scratch {
 
 impl Scratch {
     /// `own`: upper and work directory, which exist, of an overlay that is still to be mounted.
-    pub fn make(intent: &Intent, own: Option<[&Path; 2]>) -> Result<Self, Error> {
+    /// `etc`: the files that the container does not share with its Pod.
+    pub fn make(intent: &Intent, etc: &[&EtcFile], own: Option<[&Path; 2]>) -> Result<Self, Error> {
         let step = || "make the container's scratch".into();
         let size = SCRATCH_BYTES.to_string();
         let attributes = libc::MOUNT_ATTR_NOSUID | libc::MOUNT_ATTR_NODEV | libc::MOUNT_ATTR_NOEXEC;
@@ -65,7 +66,7 @@ impl Scratch {
             nix::sys::stat::mkdirat(Some(tree.as_raw_fd()), name, Mode::from_bits_truncate(mode)).context(step)?;
         }
         let mut files = Vec::new();
-        for (index, EtcFile { target, content }) in intent.etc().iter().enumerate() {
+        for (index, EtcFile { target, content }) in etc.iter().enumerate() {
             let name = format!("e{index}");
             create(&tree, &name, 0o644).and_then(|mut file| file.write_all(content.as_bytes())).context(step)?;
             files.push((PathBuf::from(name), target.clone()));

@@ -9,19 +9,19 @@ use std::{
     path::Path,
 };
 
-use seccompiler::BpfProgram;
+use seccompiler::{BackendError, BpfProgram, SeccompAction, SeccompCmpArgLen, SeccompCmpOp, SeccompCondition};
 use serde::Deserialize;
-use serde_json::{Value, json};
 
-use super::seccomp::ARCHITECTURE;
+use super::{
+    seccomp_abi::Abi,
+    seccomp_bpf::{self, CallSet},
+};
 use crate::{Error, error::Context as _, kernel_release};
 
 /// Largest profile that is read, in bytes.
 const MAX_PROFILE_BYTES: u64 = 1 << 20;
-#[cfg(target_arch = "x86_64")]
-const ARCHITECTURE_NAMES: [&str; 2] = ["SCMP_ARCH_X86_64", "amd64"];
-#[cfg(target_arch = "aarch64")]
-const ARCHITECTURE_NAMES: [&str; 2] = ["SCMP_ARCH_AARCH64", "arm64"];
+// Higher numbers belong to the x32 ABI, which would otherwise evade the rules for x86-64.
+const LAST_BEFORE_X32: u32 = 0x3fff_ffff;
 
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -37,8 +37,10 @@ struct Profile {
 }
 
 #[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
 struct ArchitectureMap {
     architecture: String,
+    sub_architectures: Option<Vec<String>>,
 }
 
 #[derive(Deserialize)]
@@ -87,97 +89,111 @@ pub fn load(path: &Path, capabilities: &BTreeSet<&'static str>) -> Result<Vec<Bp
 
 fn compile(text: &[u8], capabilities: &BTreeSet<&'static str>, kernel: (u32, u32)) -> Result<Vec<BpfProgram>, String> {
     let profile: Profile = serde_json::from_slice(text).map_err(|error| error.to_string())?;
-    let mut architectures = profile.architectures.iter().chain(profile.arch_map.iter().map(|map| &map.architecture)).peekable();
-    if architectures.peek().is_some() && !architectures.any(|name| ARCHITECTURE_NAMES.contains(&name.as_str())) {
-        return Err(format!("it is not for {}", ARCHITECTURE_NAMES[0]));
-    }
+    let abis = abis(&profile)?;
     let default = action(&profile.default_action, profile.default_errno_ret)?;
-    let mut known = Names::default();
-    // By action, in an order that does not depend on the file's.
-    let mut groups: BTreeMap<String, (Value, Vec<Value>)> = BTreeMap::new();
-    let mut others = Vec::new();
+    let mut rules = Vec::new();
     for rule in &profile.syscalls {
-        if !applies(rule, capabilities, kernel)? {
-            continue;
-        }
-        let action = action(&rule.action, rule.errno_ret)?;
-        if action == default {
-            continue;
-        }
-        let arguments = rule.args.iter().flatten().map(argument).collect::<Result<Vec<_>, _>>()?;
-        for name in rule.names.iter().filter(|name| known.contains(name)) {
-            let mut entry = json!({"syscall": name});
-            if !arguments.is_empty() {
-                entry["args"] = arguments.clone().into();
-            }
-            groups.entry(action.to_string()).or_insert_with(|| (action.clone(), Vec::new())).1.push(entry.clone());
-            others.push(entry);
+        if applies(rule, capabilities, kernel)? {
+            rules.push((rule, action(&rule.action, rule.errno_ret)?));
         }
     }
-    let allow = json!("allow");
+    let program = |selects: &dyn Fn(&SeccompAction) -> bool, matched: &SeccompAction, otherwise: &SeccompAction| {
+        let mut sections = Vec::new();
+        for &abi in &abis {
+            let mut calls = CallSet::default();
+            for (rule, action) in rules.iter().filter(|(_, action)| selects(action)) {
+                add_rule(&mut calls, abi, rule, action)?;
+            }
+            // As with runc, an allowlist returns ENOSYS for calls newer than any it names.
+            let named = rules.iter().flat_map(|(rule, _)| &rule.names).filter_map(|name| abi.number(name));
+            let newest = named.max().filter(|_| denies(otherwise)).unwrap_or(LAST_BEFORE_X32);
+            sections.push((abi, calls.compile(matched.clone(), otherwise.clone(), newest).map_err(|error| error.to_string())?));
+        }
+        Ok::<_, String>(seccomp_bpf::link(sections))
+    };
+    let allow = SeccompAction::Allow;
+    // In an order that does not depend on the file's.
+    let actions: BTreeMap<u32, &SeccompAction> = rules.iter().map(|(_, action)| (action.clone().into(), action)).collect();
     let mut programs = Vec::new();
     // Each program answers for one action, and the last for whatever has no rule of its own: it may forbid installing any more. The kernel
     // takes the strictest answer.
-    for (action, rules) in groups.into_values().filter(|(action, _)| *action != allow) {
-        programs.push(program(&allow, &action, rules)?);
+    for action in actions.into_values().filter(|action| **action != allow && **action != default) {
+        programs.push(program(&|other| other == action, action, &allow)?);
     }
     if default != allow {
-        programs.push(program(&default, &allow, others)?);
+        programs.push(program(&|other| *other != default, &allow, &default)?);
     }
     Ok(programs)
 }
 
-fn program(otherwise: &Value, matched: &Value, mut rules: Vec<Value>) -> Result<BpfProgram, String> {
-    // Of rules for one call the library keeps only those with arguments, although one without says more.
-    let always: BTreeSet<String> = rules.iter().filter(|rule| rule["args"].is_null()).map(|rule| rule["syscall"].to_string()).collect();
-    rules.retain(|rule| rule["args"].is_null() || !always.contains(&rule["syscall"].to_string()));
-    let filter = json!({"all": {"mismatch_action": otherwise, "match_action": matched, "filter": rules}}).to_string();
-    let mut programs = seccompiler::compile_from_json(filter.as_bytes(), ARCHITECTURE.0).map_err(|error| error.to_string())?;
-    programs.remove("all").ok_or_else(|| "nothing was compiled".to_owned())
-}
-
-/// Which names this architecture has, asked once for each.
-#[derive(Default)]
-struct Names(BTreeMap<String, bool>);
-
-impl Names {
-    fn contains(&mut self, name: &str) -> bool {
-        let allow = json!("allow");
-        *self.0.entry(name.to_owned()).or_insert_with(|| program(&json!("trap"), &allow, vec![json!({"syscall": name})]).is_ok())
+/// The native ABI, and the 32-bit one if the profile lists it.
+fn abis(profile: &Profile) -> Result<Vec<Abi>, String> {
+    let mapped = profile.arch_map.iter().flat_map(|map| map.sub_architectures.iter().flatten().chain([&map.architecture]));
+    let names: Vec<&String> = profile.architectures.iter().chain(mapped).collect();
+    let lists = |abi: Abi| names.iter().any(|name| abi.profile_names().contains(&name.as_str()));
+    if lists(Abi::COMPAT) {
+        Ok(vec![Abi::Native, Abi::COMPAT])
+    } else if names.is_empty() || lists(Abi::Native) {
+        Ok(vec![Abi::Native])
+    } else {
+        Err(format!("it is not for {}", Abi::Native.profile_names()[0]))
     }
 }
 
-fn action(name: &str, errno: Option<u32>) -> Result<Value, String> {
+fn add_rule(calls: &mut CallSet, abi: Abi, rule: &Rule, action: &SeccompAction) -> Result<(), String> {
+    let describe = |error: BackendError| error.to_string();
+    let arguments = rule.args.as_deref().unwrap_or_default();
+    let conditions = arguments.iter().map(|argument| condition(abi, argument)).collect::<Result<Vec<_>, _>>()?;
+    for name in &rule.names {
+        if let Some(number) = abi.number(name) {
+            calls.add(number, conditions.clone()).map_err(describe)?;
+        }
+        // A multiplexer hides the arguments, so a conditional rule is applied in the stricter way.
+        if let Some((number, operation)) = abi.multiplexer(name).filter(|_| conditions.is_empty() || denies(action)) {
+            // ipc(2) has a version in the upper bits.
+            let selected = SeccompCondition::new(0, SeccompCmpArgLen::Dword, SeccompCmpOp::MaskedEq(0xffff), operation);
+            selected.and_then(|selected| calls.add(number, vec![selected])).map_err(describe)?;
+        }
+    }
+    Ok(())
+}
+
+fn denies(action: &SeccompAction) -> bool {
+    !matches!(action, SeccompAction::Allow | SeccompAction::Log | SeccompAction::Trace(_))
+}
+
+fn action(name: &str, errno: Option<u32>) -> Result<SeccompAction, String> {
     Ok(match name {
-        "SCMP_ACT_ALLOW" => json!("allow"),
-        "SCMP_ACT_ERRNO" => json!({"errno": errno.unwrap_or(libc::EPERM as u32)}),
-        "SCMP_ACT_KILL" | "SCMP_ACT_KILL_THREAD" => json!("kill_thread"),
-        "SCMP_ACT_KILL_PROCESS" => json!("kill_process"),
-        "SCMP_ACT_TRAP" => json!("trap"),
-        "SCMP_ACT_LOG" => json!("log"),
-        "SCMP_ACT_TRACE" => json!({"trace": errno.unwrap_or(libc::EPERM as u32)}),
+        "SCMP_ACT_ALLOW" => SeccompAction::Allow,
+        "SCMP_ACT_ERRNO" => SeccompAction::Errno(errno.unwrap_or(libc::EPERM as u32)),
+        "SCMP_ACT_KILL" | "SCMP_ACT_KILL_THREAD" => SeccompAction::KillThread,
+        "SCMP_ACT_KILL_PROCESS" => SeccompAction::KillProcess,
+        "SCMP_ACT_TRAP" => SeccompAction::Trap,
+        "SCMP_ACT_LOG" => SeccompAction::Log,
+        "SCMP_ACT_TRACE" => SeccompAction::Trace(errno.unwrap_or(libc::EPERM as u32)),
         other => return Err(format!("action {other:?} is not known")),
     })
 }
 
-fn argument(argument: &Argument) -> Result<Value, String> {
+fn condition(abi: Abi, argument: &Argument) -> Result<SeccompCondition, String> {
     let (operator, value) = match argument.op.as_str() {
-        "SCMP_CMP_EQ" => (json!("eq"), argument.value),
-        "SCMP_CMP_NE" => (json!("ne"), argument.value),
-        "SCMP_CMP_LT" => (json!("lt"), argument.value),
-        "SCMP_CMP_LE" => (json!("le"), argument.value),
-        "SCMP_CMP_GE" => (json!("ge"), argument.value),
-        "SCMP_CMP_GT" => (json!("gt"), argument.value),
+        "SCMP_CMP_EQ" => (SeccompCmpOp::Eq, argument.value),
+        "SCMP_CMP_NE" => (SeccompCmpOp::Ne, argument.value),
+        "SCMP_CMP_LT" => (SeccompCmpOp::Lt, argument.value),
+        "SCMP_CMP_LE" => (SeccompCmpOp::Le, argument.value),
+        "SCMP_CMP_GE" => (SeccompCmpOp::Ge, argument.value),
+        "SCMP_CMP_GT" => (SeccompCmpOp::Gt, argument.value),
         // The mask comes first, then what has to be left.
-        "SCMP_CMP_MASKED_EQ" => (json!({"masked_eq": argument.value}), argument.value_two),
+        "SCMP_CMP_MASKED_EQ" => (SeccompCmpOp::MaskedEq(argument.value), argument.value_two),
         other => return Err(format!("operator {other:?} is not known")),
     };
-    Ok(json!({"index": argument.index, "type": "qword", "op": operator, "val": value}))
+    let width = if abi == Abi::Native { SeccompCmpArgLen::Qword } else { SeccompCmpArgLen::Dword };
+    SeccompCondition::new(argument.index, width, operator, value).map_err(|error| error.to_string())
 }
 
 fn applies(rule: &Rule, capabilities: &BTreeSet<&'static str>, kernel: (u32, u32)) -> Result<bool, String> {
     let has = |name: &String| capabilities.contains(name.strip_prefix("CAP_").unwrap_or(name));
-    let here = |name: &String| ARCHITECTURE_NAMES.contains(&name.as_str());
+    let here = |name: &String| Abi::Native.profile_names().contains(&name.as_str());
     let new_enough =
         |condition: &Condition| condition.min_kernel.as_deref().map(|least| kernel >= kernel_release::parse(least).unwrap_or_default());
     let (includes, excludes) = (&rule.includes, &rule.excludes);
@@ -194,17 +210,50 @@ fn applies(rule: &Rule, capabilities: &BTreeSet<&'static str>, kernel: (u32, u32
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
+    use serde_json::{Value, json};
+
     use super::*;
 
     fn compiled(profile: Value, capabilities: &[&'static str]) -> Result<usize, String> {
         compile(profile.to_string().as_bytes(), &capabilities.iter().copied().collect(), (6, 1)).map(|programs| programs.len())
     }
 
+    /// The result of a call under a profile that compiles to one program.
+    fn evaluate(profile: &Value, abi: Abi, name: &str, argument: u64) -> u32 {
+        let [program] = &compile(profile.to_string().as_bytes(), &BTreeSet::new(), (6, 1)).unwrap()[..] else { panic!("{profile}") };
+        seccomp_bpf::evaluate(program, abi, abi.number(name).unwrap(), argument)
+    }
+
     #[test]
     fn a_rule_without_arguments_covers_those_with_some() {
-        let (always, some) = (json!({"syscall": "socket"}), json!([{"index": 0, "type": "qword", "op": "eq", "val": 38}]));
-        let refusing = |rules: Vec<Value>| program(&json!("allow"), &json!("trap"), rules).unwrap();
-        assert_eq!(refusing(vec![json!({"syscall": "socket", "args": some}), always.clone()]), refusing(vec![always]));
+        let profile = json!({"defaultAction": "SCMP_ACT_ALLOW", "syscalls": [
+            {"names": ["socket"], "action": "SCMP_ACT_TRAP", "args": [{"index": 0, "value": 38, "op": "SCMP_CMP_EQ"}]},
+            {"names": ["socket"], "action": "SCMP_ACT_TRAP"}]});
+        assert_eq!(evaluate(&profile, Abi::Native, "socket", 2), libc::SECCOMP_RET_TRAP);
+    }
+
+    #[test]
+    fn calls_newer_than_an_allowlist_do_not_exist() {
+        let profile = json!({"defaultAction": "SCMP_ACT_TRAP", "syscalls": [{"names": ["statx"], "action": "SCMP_ACT_ALLOW"}]});
+        let results = ["read", "statx", "clone3"].map(|name| evaluate(&profile, Abi::Native, name, 0));
+        assert_eq!(results, [libc::SECCOMP_RET_TRAP, libc::SECCOMP_RET_ALLOW, seccomp_bpf::RETURN_ENOSYS]);
+    }
+
+    #[test]
+    #[cfg(target_arch = "x86_64")]
+    fn rules_cover_32_bit_programs_if_the_profile_lists_them() {
+        let native = json!({"defaultAction": "SCMP_ACT_ALLOW", "syscalls": [{"names": ["bind", "shmget"], "action": "SCMP_ACT_TRAP"}]});
+        assert_eq!(evaluate(&native, Abi::I386, "read", 0), libc::SECCOMP_RET_KILL_PROCESS);
+        for (field, value) in [
+            ("architectures", json!(["SCMP_ARCH_X86_64", "SCMP_ARCH_X86"])),
+            ("archMap", json!([{"architecture": "SCMP_ARCH_X86_64", "subArchitectures": ["SCMP_ARCH_X86"]}])),
+        ] {
+            let mut profile = native.clone();
+            profile[field] = value;
+            let run = |(name, argument)| evaluate(&profile, Abi::I386, name, argument);
+            assert_eq!([("read", 0), ("socketcall", 1), ("ipc", 22)].map(run), [libc::SECCOMP_RET_ALLOW; 3]);
+            assert_eq!([("bind", 0), ("socketcall", 2), ("ipc", 0x1_0017)].map(run), [libc::SECCOMP_RET_TRAP; 3]);
+        }
     }
 
     #[test]

@@ -1,372 +1,99 @@
-//! Which system calls containers may make, as numbers of the machine's own architecture.
+//! The system calls that the default seccomp filter allows, as space-separated names.
 //!
-//! In: libc's constants. Out: tables for `seccomp`. Never: contains a call that reaches past the container's namespaces unless a capability
-//! allows it.
+//! One table serves all ABIs; each skips the names it lacks. A call that reaches past the
+//! container's namespaces requires a capability.
 
-/// io_pgetevents(2), which libc does not name.
-#[cfg(target_arch = "x86_64")]
-const IO_PGETEVENTS: i64 = 333;
-/// io_pgetevents(2), which libc does not name.
-#[cfg(target_arch = "aarch64")]
-const IO_PGETEVENTS: i64 = 292;
-
-/// Allowed for everyone, on every architecture.
-pub const ALWAYS: &[i64] = &[
+/// Allowed for every container.
+pub const ALWAYS: &[&str] = &[
     // Files and directories.
-    libc::SYS_read,
-    libc::SYS_write,
-    libc::SYS_readv,
-    libc::SYS_writev,
-    libc::SYS_pread64,
-    libc::SYS_pwrite64,
-    libc::SYS_preadv,
-    libc::SYS_pwritev,
-    libc::SYS_preadv2,
-    libc::SYS_pwritev2,
-    libc::SYS_openat,
-    libc::SYS_openat2,
-    libc::SYS_close,
-    libc::SYS_close_range,
-    libc::SYS_lseek,
-    libc::SYS_fstat,
-    libc::SYS_newfstatat,
-    libc::SYS_statx,
-    libc::SYS_statfs,
-    libc::SYS_fstatfs,
-    libc::SYS_faccessat,
-    libc::SYS_faccessat2,
-    libc::SYS_truncate,
-    libc::SYS_ftruncate,
-    libc::SYS_fallocate,
-    libc::SYS_fadvise64,
-    libc::SYS_readahead,
-    libc::SYS_mkdirat,
-    libc::SYS_mknodat,
-    libc::SYS_unlinkat,
-    libc::SYS_linkat,
-    libc::SYS_symlinkat,
-    libc::SYS_readlinkat,
-    libc::SYS_renameat,
-    libc::SYS_renameat2,
-    libc::SYS_fchmod,
-    libc::SYS_fchmodat,
-    libc::SYS_fchown,
-    libc::SYS_fchownat,
-    libc::SYS_utimensat,
-    libc::SYS_getdents64,
-    libc::SYS_getcwd,
-    libc::SYS_chdir,
-    libc::SYS_fchdir,
-    libc::SYS_umask,
-    libc::SYS_dup,
-    libc::SYS_dup3,
-    libc::SYS_fcntl,
-    libc::SYS_flock,
-    libc::SYS_ioctl,
-    libc::SYS_fsync,
-    libc::SYS_fdatasync,
-    libc::SYS_sync,
-    libc::SYS_syncfs,
-    libc::SYS_sync_file_range,
-    libc::SYS_sendfile,
-    libc::SYS_splice,
-    libc::SYS_tee,
-    libc::SYS_vmsplice,
-    libc::SYS_copy_file_range,
-    libc::SYS_pipe2,
-    libc::SYS_memfd_create,
-    libc::SYS_name_to_handle_at,
-    libc::SYS_getxattr,
-    libc::SYS_lgetxattr,
-    libc::SYS_fgetxattr,
-    libc::SYS_setxattr,
-    libc::SYS_lsetxattr,
-    libc::SYS_fsetxattr,
-    libc::SYS_listxattr,
-    libc::SYS_llistxattr,
-    libc::SYS_flistxattr,
-    libc::SYS_removexattr,
-    libc::SYS_lremovexattr,
-    libc::SYS_fremovexattr,
-    libc::SYS_inotify_init1,
-    libc::SYS_inotify_add_watch,
-    libc::SYS_inotify_rm_watch,
-    libc::SYS_fanotify_mark,
-    libc::SYS_landlock_create_ruleset,
-    libc::SYS_landlock_add_rule,
-    libc::SYS_landlock_restrict_self,
+    "read write readv writev pread64 pwrite64 preadv pwritev preadv2 pwritev2 openat openat2 \
+     close close_range lseek fstat newfstatat statx statfs fstatfs faccessat faccessat2 truncate \
+     ftruncate fallocate fadvise64 readahead mkdirat mknodat unlinkat linkat symlinkat readlinkat \
+     renameat renameat2 fchmod fchmodat fchown fchownat utimensat getdents64 getcwd chdir fchdir \
+     umask dup dup3 fcntl flock ioctl fsync fdatasync sync syncfs sync_file_range sendfile splice \
+     tee vmsplice copy_file_range pipe2 memfd_create name_to_handle_at getxattr lgetxattr \
+     fgetxattr setxattr lsetxattr fsetxattr listxattr llistxattr flistxattr removexattr \
+     lremovexattr fremovexattr inotify_init1 inotify_add_watch inotify_rm_watch fanotify_mark \
+     landlock_create_ruleset landlock_add_rule landlock_restrict_self cachestat fchmodat2 \
+     setxattrat getxattrat listxattrat removexattrat file_getattr file_setattr statmount \
+     listmount",
     // Memory.
-    libc::SYS_mmap,
-    libc::SYS_munmap,
-    libc::SYS_mremap,
-    libc::SYS_mprotect,
-    libc::SYS_madvise,
-    libc::SYS_process_madvise,
-    libc::SYS_brk,
-    libc::SYS_msync,
-    libc::SYS_mincore,
-    libc::SYS_mlock,
-    libc::SYS_mlock2,
-    libc::SYS_mlockall,
-    libc::SYS_munlock,
-    libc::SYS_munlockall,
-    libc::SYS_remap_file_pages,
-    libc::SYS_membarrier,
-    libc::SYS_pkey_alloc,
-    libc::SYS_pkey_free,
-    libc::SYS_pkey_mprotect,
-    libc::SYS_memfd_secret,
-    libc::SYS_process_mrelease,
+    "mmap munmap mremap mprotect madvise process_madvise brk msync mincore mlock mlock2 mlockall \
+     munlock munlockall remap_file_pages membarrier pkey_alloc pkey_free pkey_mprotect \
+     memfd_secret process_mrelease mseal map_shadow_stack get_mempolicy set_mempolicy \
+     set_mempolicy_home_node mbind",
     // Processes and threads. `clone` has a rule of its own, `clone3` falls back to it.
-    libc::SYS_clone3,
-    libc::SYS_execve,
-    libc::SYS_execveat,
-    libc::SYS_exit,
-    libc::SYS_exit_group,
-    libc::SYS_wait4,
-    libc::SYS_waitid,
-    libc::SYS_getpid,
-    libc::SYS_getppid,
-    libc::SYS_gettid,
-    libc::SYS_getpgid,
-    libc::SYS_setpgid,
-    libc::SYS_getsid,
-    libc::SYS_setsid,
-    libc::SYS_prctl,
-    libc::SYS_seccomp,
-    libc::SYS_ptrace,
-    libc::SYS_process_vm_readv,
-    libc::SYS_process_vm_writev,
-    libc::SYS_kcmp,
-    libc::SYS_set_tid_address,
-    libc::SYS_set_robust_list,
-    libc::SYS_get_robust_list,
-    libc::SYS_futex,
-    libc::SYS_futex_waitv,
-    libc::SYS_rseq,
-    libc::SYS_pidfd_open,
-    libc::SYS_pidfd_send_signal,
-    libc::SYS_pidfd_getfd,
-    libc::SYS_restart_syscall,
+    "clone3 execve execveat exit exit_group wait4 waitid getpid getppid gettid getpgid setpgid \
+     getsid setsid prctl seccomp ptrace process_vm_readv process_vm_writev kcmp set_tid_address \
+     set_robust_list get_robust_list futex futex_waitv rseq pidfd_open pidfd_send_signal \
+     pidfd_getfd restart_syscall futex_wake futex_wait futex_requeue lsm_get_self_attr \
+     lsm_set_self_attr lsm_list_modules",
     // Users, groups, capabilities.
-    libc::SYS_getuid,
-    libc::SYS_geteuid,
-    libc::SYS_getgid,
-    libc::SYS_getegid,
-    libc::SYS_getresuid,
-    libc::SYS_getresgid,
-    libc::SYS_getgroups,
-    libc::SYS_setuid,
-    libc::SYS_setgid,
-    libc::SYS_setreuid,
-    libc::SYS_setregid,
-    libc::SYS_setresuid,
-    libc::SYS_setresgid,
-    libc::SYS_setfsuid,
-    libc::SYS_setfsgid,
-    libc::SYS_setgroups,
-    libc::SYS_capget,
-    libc::SYS_capset,
+    "getuid geteuid getgid getegid getresuid getresgid getgroups setuid setgid setreuid setregid \
+     setresuid setresgid setfsuid setfsgid setgroups capget capset",
     // Signals and events.
-    libc::SYS_rt_sigaction,
-    libc::SYS_rt_sigprocmask,
-    libc::SYS_rt_sigpending,
-    libc::SYS_rt_sigtimedwait,
-    libc::SYS_rt_sigqueueinfo,
-    libc::SYS_rt_tgsigqueueinfo,
-    libc::SYS_rt_sigsuspend,
-    libc::SYS_rt_sigreturn,
-    libc::SYS_sigaltstack,
-    libc::SYS_kill,
-    libc::SYS_tkill,
-    libc::SYS_tgkill,
-    libc::SYS_signalfd4,
-    libc::SYS_eventfd2,
-    libc::SYS_epoll_create1,
-    libc::SYS_epoll_ctl,
-    libc::SYS_epoll_pwait,
-    libc::SYS_epoll_pwait2,
-    libc::SYS_ppoll,
-    libc::SYS_pselect6,
+    "rt_sigaction rt_sigprocmask rt_sigpending rt_sigtimedwait rt_sigqueueinfo rt_tgsigqueueinfo \
+     rt_sigsuspend rt_sigreturn sigaltstack kill tkill tgkill signalfd4 eventfd2 epoll_create1 \
+     epoll_ctl epoll_pwait epoll_pwait2 ppoll pselect6",
     // Time and timers. Setting clocks needs a capability.
-    libc::SYS_clock_gettime,
-    libc::SYS_clock_getres,
-    libc::SYS_clock_nanosleep,
-    libc::SYS_nanosleep,
-    libc::SYS_gettimeofday,
-    libc::SYS_getitimer,
-    libc::SYS_setitimer,
-    libc::SYS_timer_create,
-    libc::SYS_timer_delete,
-    libc::SYS_timer_getoverrun,
-    libc::SYS_timer_gettime,
-    libc::SYS_timer_settime,
-    libc::SYS_timerfd_create,
-    libc::SYS_timerfd_gettime,
-    libc::SYS_timerfd_settime,
-    libc::SYS_times,
-    libc::SYS_adjtimex,
-    libc::SYS_clock_adjtime,
+    "clock_gettime clock_getres clock_nanosleep nanosleep gettimeofday getitimer setitimer \
+     timer_create timer_delete timer_getoverrun timer_gettime timer_settime timerfd_create \
+     timerfd_gettime timerfd_settime times adjtimex clock_adjtime",
     // Scheduling and limits.
-    libc::SYS_sched_yield,
-    libc::SYS_sched_getaffinity,
-    libc::SYS_sched_setaffinity,
-    libc::SYS_sched_getparam,
-    libc::SYS_sched_setparam,
-    libc::SYS_sched_getscheduler,
-    libc::SYS_sched_setscheduler,
-    libc::SYS_sched_getattr,
-    libc::SYS_sched_setattr,
-    libc::SYS_sched_get_priority_max,
-    libc::SYS_sched_get_priority_min,
-    libc::SYS_sched_rr_get_interval,
-    libc::SYS_getpriority,
-    libc::SYS_setpriority,
-    libc::SYS_ioprio_get,
-    libc::SYS_ioprio_set,
-    libc::SYS_getrlimit,
-    libc::SYS_setrlimit,
-    libc::SYS_prlimit64,
-    libc::SYS_getrusage,
-    libc::SYS_getcpu,
+    "sched_yield sched_getaffinity sched_setaffinity sched_getparam sched_setparam \
+     sched_getscheduler sched_setscheduler sched_getattr sched_setattr sched_get_priority_max \
+     sched_get_priority_min sched_rr_get_interval getpriority setpriority ioprio_get ioprio_set \
+     getrlimit setrlimit prlimit64 getrusage getcpu",
     // Sockets. `socket` has a rule of its own.
-    libc::SYS_socketpair,
-    libc::SYS_bind,
-    libc::SYS_listen,
-    libc::SYS_accept,
-    libc::SYS_accept4,
-    libc::SYS_connect,
-    libc::SYS_shutdown,
-    libc::SYS_getsockname,
-    libc::SYS_getpeername,
-    libc::SYS_getsockopt,
-    libc::SYS_setsockopt,
-    libc::SYS_sendto,
-    libc::SYS_sendmsg,
-    libc::SYS_sendmmsg,
-    libc::SYS_recvfrom,
-    libc::SYS_recvmsg,
-    libc::SYS_recvmmsg,
+    "socketpair bind listen accept accept4 connect shutdown getsockname getpeername getsockopt \
+     setsockopt sendto sendmsg sendmmsg recvfrom recvmsg recvmmsg",
     // System V and POSIX interprocess communication, asynchronous I/O.
-    libc::SYS_semget,
-    libc::SYS_semop,
-    libc::SYS_semtimedop,
-    libc::SYS_semctl,
-    libc::SYS_shmget,
-    libc::SYS_shmat,
-    libc::SYS_shmdt,
-    libc::SYS_shmctl,
-    libc::SYS_msgget,
-    libc::SYS_msgsnd,
-    libc::SYS_msgrcv,
-    libc::SYS_msgctl,
-    libc::SYS_mq_open,
-    libc::SYS_mq_unlink,
-    libc::SYS_mq_timedsend,
-    libc::SYS_mq_timedreceive,
-    libc::SYS_mq_notify,
-    libc::SYS_mq_getsetattr,
-    libc::SYS_io_setup,
-    libc::SYS_io_destroy,
-    libc::SYS_io_submit,
-    libc::SYS_io_cancel,
-    libc::SYS_io_getevents,
-    IO_PGETEVENTS,
+    "semget semop semtimedop semctl shmget shmat shmdt shmctl msgget msgsnd msgrcv msgctl mq_open \
+     mq_unlink mq_timedsend mq_timedreceive mq_notify mq_getsetattr io_setup io_destroy io_submit \
+     io_cancel io_getevents io_pgetevents",
     // The system itself, read only.
-    libc::SYS_uname,
-    libc::SYS_sysinfo,
-    libc::SYS_getrandom,
+    "uname sysinfo getrandom",
+    // Older calls that AArch64 lacks.
+    "open creat stat lstat access mkdir rmdir mknod unlink link symlink readlink rename chmod \
+     chown lchown utime utimes futimesat getdents dup2 pipe fork vfork getpgrp poll select \
+     epoll_create epoll_wait epoll_ctl_old epoll_wait_old eventfd signalfd inotify_init alarm \
+     pause time arch_prctl modify_ldt set_thread_area get_thread_area",
+    // The kernel injects these into programs that are traced from the host.
+    "uretprobe uprobe",
+    // 32-bit variants of the calls above. `socketcall` is intercepted when it creates a socket.
+    "waitpid nice signal sigaction sigsuspend sigpending sigreturn sigprocmask socketcall send \
+     recv ipc _llseek _newselect ugetrlimit mmap2 truncate64 ftruncate64 stat64 lstat64 fstat64 \
+     lchown32 getuid32 getgid32 geteuid32 getegid32 setreuid32 setregid32 getgroups32 setgroups32 \
+     fchown32 setresuid32 getresuid32 setresgid32 getresgid32 chown32 setuid32 setgid32 \
+     setfsuid32 setfsgid32 fcntl64 sendfile64 statfs64 fstatfs64 fadvise64_64 fstatat64 \
+     clock_gettime64 clock_adjtime64 clock_getres_time64 clock_nanosleep_time64 timer_gettime64 \
+     timer_settime64 timerfd_gettime64 timerfd_settime64 utimensat_time64 pselect6_time64 \
+     ppoll_time64 io_pgetevents_time64 recvmmsg_time64 mq_timedsend_time64 mq_timedreceive_time64 \
+     semtimedop_time64 rt_sigtimedwait_time64 futex_time64 sched_rr_get_interval_time64 \
+     arm_fadvise64_64 arm_sync_file_range breakpoint cacheflush set_tls",
 ];
 
-/// Calls that only x86-64 still has; newer architectures have the `…at` and numbered variants above.
-#[cfg(target_arch = "x86_64")]
-pub const LEGACY: &[i64] = &[
-    libc::SYS_open,
-    libc::SYS_creat,
-    libc::SYS_stat,
-    libc::SYS_lstat,
-    libc::SYS_access,
-    libc::SYS_mkdir,
-    libc::SYS_rmdir,
-    libc::SYS_mknod,
-    libc::SYS_unlink,
-    libc::SYS_link,
-    libc::SYS_symlink,
-    libc::SYS_readlink,
-    libc::SYS_rename,
-    libc::SYS_chmod,
-    libc::SYS_chown,
-    libc::SYS_lchown,
-    libc::SYS_utime,
-    libc::SYS_utimes,
-    libc::SYS_futimesat,
-    libc::SYS_getdents,
-    libc::SYS_dup2,
-    libc::SYS_pipe,
-    libc::SYS_fork,
-    libc::SYS_vfork,
-    libc::SYS_getpgrp,
-    libc::SYS_poll,
-    libc::SYS_select,
-    libc::SYS_epoll_create,
-    libc::SYS_epoll_wait,
-    libc::SYS_epoll_ctl_old,
-    libc::SYS_epoll_wait_old,
-    libc::SYS_eventfd,
-    libc::SYS_signalfd,
-    libc::SYS_inotify_init,
-    libc::SYS_alarm,
-    libc::SYS_pause,
-    libc::SYS_time,
-    libc::SYS_arch_prctl,
-    libc::SYS_modify_ldt,
-    libc::SYS_set_thread_area,
-    libc::SYS_get_thread_area,
-    // uretprobe(2), which libc does not name. No program calls it of its own: since 6.11 the kernel puts it where a traced function
-    // returns. Refused, it ends the program that somebody on the machine looks at.
-    335,
-];
-/// Calls that only x86-64 still has: none here.
-#[cfg(not(target_arch = "x86_64"))]
-pub const LEGACY: &[i64] = &[];
-
-/// Allowed with a capability that makes them useful; without it the kernel or this filter refuses them.
-pub const BY_CAPABILITY: &[(&str, &[i64])] = &[
-    ("DAC_READ_SEARCH", &[libc::SYS_open_by_handle_at]),
+/// Allowed with the capability that makes them useful.
+pub const BY_CAPABILITY: &[(&str, &str)] = &[
+    ("DAC_READ_SEARCH", "open_by_handle_at"),
     (
         "SYS_ADMIN",
-        &[
-            libc::SYS_bpf,
-            libc::SYS_clone,
-            libc::SYS_fanotify_init,
-            libc::SYS_fsconfig,
-            libc::SYS_fsmount,
-            libc::SYS_fsopen,
-            libc::SYS_fspick,
-            libc::SYS_mount,
-            libc::SYS_mount_setattr,
-            libc::SYS_move_mount,
-            libc::SYS_open_tree,
-            libc::SYS_perf_event_open,
-            libc::SYS_quotactl,
-            libc::SYS_setdomainname,
-            libc::SYS_sethostname,
-            libc::SYS_setns,
-            libc::SYS_umount2,
-            libc::SYS_unshare,
-        ],
+        "bpf clone fanotify_init fsconfig fsmount fsopen fspick mount mount_setattr move_mount \
+         open_tree perf_event_open quotactl setdomainname sethostname setns umount2 unshare \
+         open_tree_attr pivot_root quotactl_fd lookup_dcookie syslog umount",
     ),
-    ("SYS_BOOT", &[libc::SYS_reboot]),
-    ("SYS_CHROOT", &[libc::SYS_chroot]),
-    ("SYS_MODULE", &[libc::SYS_delete_module, libc::SYS_init_module, libc::SYS_finit_module]),
-    ("SYS_NICE", &[libc::SYS_get_mempolicy, libc::SYS_mbind, libc::SYS_set_mempolicy, libc::SYS_migrate_pages, libc::SYS_move_pages]),
-    ("SYS_PACCT", &[libc::SYS_acct]),
-    ("SYS_TIME", &[libc::SYS_settimeofday, libc::SYS_clock_settime]),
-    ("SYS_TTY_CONFIG", &[libc::SYS_vhangup]),
-    ("SYSLOG", &[libc::SYS_syslog]),
-    ("BPF", &[libc::SYS_bpf]),
-    ("PERFMON", &[libc::SYS_perf_event_open]),
+    ("SYS_BOOT", "reboot"),
+    ("SYS_CHROOT", "chroot"),
+    ("SYS_MODULE", "delete_module init_module finit_module"),
+    ("SYS_NICE", "migrate_pages move_pages"),
+    ("SYS_PACCT", "acct"),
+    ("SYS_TIME", "settimeofday clock_settime clock_settime64 stime"),
+    ("SYS_TTY_CONFIG", "vhangup"),
+    ("SYSLOG", "syslog"),
+    ("BPF", "bpf"),
+    ("PERFMON", "perf_event_open"),
+    ("SYS_RAWIO", "iopl ioperm"),
 ];
 
 /// The newest call that was considered for these tables; calls above it do not exist for a container.
-pub const NEWEST: i64 = libc::SYS_futex_waitv;
+pub const NEWEST: u32 = syscalls::Sysno::file_setattr as u32;

@@ -21,9 +21,11 @@ use super::{
     attachment::{self, Attachment, Source},
     child::{Child, reap},
     log::{LogFile, Stream},
+    oom::OomGroup,
+    seccomp_listener::Listener,
     standard_streams::Connected,
 };
-use crate::{Error, attach_frames::Kind, clock, error::Context as _};
+use crate::{Error, attach_frames::Kind, clock, error::Context as _, linux::process};
 
 /// Bytes read from a pipe at once (the kernel's default pipe size).
 const READ_BYTES: usize = 64 * 1024;
@@ -33,6 +35,7 @@ const TERMINAL_REST_BYTES: usize = 1 << 20;
 /// A container with its output.
 pub struct Supervised {
     child: Child,
+    oom: Option<OomGroup>,
     outputs: Vec<Output>,
     log: LogFile,
     log_failed: bool,
@@ -50,15 +53,24 @@ struct Output {
 pub struct Ending {
     pub exit_code: i32,
     pub signal: Option<i32>,
+    /// The container ran out of memory on cgroup v1, and counts as killed.
+    pub oom_killed: bool,
     pub finished_at: Timestamp,
 }
 
 impl Supervised {
     /// `stdin_once`: the input ends with the first client that is attached to it.
-    pub fn new(child: Child, streams: Connected, stdin_once: bool, log: LogFile, mut attachment: Attachment) -> Self {
+    pub fn new(
+        child: Child,
+        oom: Option<OomGroup>,
+        streams: Connected,
+        stdin_once: bool,
+        log: LogFile,
+        mut attachment: Attachment,
+    ) -> Self {
         attachment.connect(streams.input, streams.terminal, stdin_once);
         let output = |(from, kind)| Output { from, records: Stream::new(if kind == Kind::Stderr { "stderr" } else { "stdout" }), kind };
-        Supervised { child, outputs: streams.outputs.into_iter().map(output).collect(), log, log_failed: false, attachment }
+        Supervised { child, oom, outputs: streams.outputs.into_iter().map(output).collect(), log, log_failed: false, attachment }
     }
 
     /// Passes on what can be read at once.
@@ -109,6 +121,11 @@ pub fn until_exit(
             lasts()?;
         }
         let ready = wait(&container, left.map(|left| attachment::milliseconds(left.unsigned_abs())))?;
+        if container.oom.as_mut().is_some_and(|oom| oom.should_kill(ready.oom, ready.timed_out)) {
+            // All other processes end with the first one.
+            let _ = process::send_signal(container.child.handle.as_fd(), libc::SIGKILL);
+        }
+        container.child.serve_listener(ready.listener);
         // Standard output first: what went wrong then stands below what led to it.
         let ended: Vec<usize> = ready.outputs.into_iter().filter(|index| container.copy(*index, &mut buffer) == Copied::End).collect();
         // From the last to the first, so that removing one does not move another.
@@ -122,6 +139,9 @@ pub fn until_exit(
         }
     }
     let (exit_code, signal) = reap(container.child.pid).context(|| "reap the container".into())?;
+    // The first process may have exited by itself before the shim could kill it.
+    let oom_killed = container.oom.as_ref().is_some_and(OomGroup::is_out_of_memory);
+    let (exit_code, signal) = if oom_killed { (128 + libc::SIGKILL, Some(libc::SIGKILL)) } else { (exit_code, signal) };
     let finished_at = clock::now();
     ended();
     for index in 0..container.outputs.len() {
@@ -139,7 +159,7 @@ pub fn until_exit(
     }
     container.flush();
     container.attachment.end();
-    Ok((Ending { exit_code, signal, finished_at }, container.attachment))
+    Ok((Ending { exit_code, signal, oom_killed, finished_at }, container.attachment))
 }
 
 /// How long the start need not be told yet. When the clock was set back it is told at once.
@@ -150,6 +170,9 @@ fn left_of(short: SignedDuration, ran: SignedDuration) -> Option<SignedDuration>
 /// What a wait has brought.
 struct Ready {
     ended: bool,
+    timed_out: bool,
+    oom: bool,
+    listener: PollFlags,
     outputs: Vec<usize>,
     attachment: Vec<Source>,
 }
@@ -162,15 +185,25 @@ fn wait(container: &Supervised, at_most: Option<PollTimeout>) -> Result<Ready, E
     fds.extend(outputs.iter().map(|output| PollFd::new(output.from.as_fd(), PollFlags::POLLIN)));
     let (sources, of_attachment): (Vec<_>, Vec<_>) = container.attachment.sources().into_iter().unzip();
     fds.extend(of_attachment);
-    loop {
+    let optional = [container.oom.as_ref().and_then(OomGroup::poll_fd), container.child.listener.as_ref().map(Listener::poll_fd)];
+    let indexes = optional.map(|fd| {
+        fds.push(fd?);
+        Some(fds.len() - 1)
+    });
+    let at_most = at_most.or_else(|| container.oom.as_ref()?.timeout());
+    let count = loop {
         match poll(&mut fds, at_most.unwrap_or_else(|| container.attachment.timeout())) {
-            Ok(_) => break,
+            Ok(count) => break count,
             Err(Errno::EINTR) => continue,
             Err(error) => return Err(error).context(|| "wait for the container".into()),
         }
-    }
+    };
+    let [oom, listener] = indexes.map(|index| index.and_then(|index| fds[index].revents()).unwrap_or(PollFlags::empty()));
     let mut ready = fds.iter().map(|fd| fd.revents().is_some_and(|events| !events.is_empty()));
     Ok(Ready {
+        timed_out: count == 0,
+        oom: !oom.is_empty(),
+        listener,
         ended: ready.next().unwrap_or(false),
         outputs: (0..outputs.len()).filter(|_| ready.next() == Some(true)).collect(),
         attachment: sources.into_iter().filter(|_| ready.next() == Some(true)).collect(),

@@ -17,7 +17,8 @@ use crate::{
     error::Context as _,
     linux::{
         cgroup::{Layout, V1_SEEN},
-        records::Intent,
+        records::{EtcFile, Intent},
+        shared_etc,
     },
 };
 
@@ -70,6 +71,29 @@ fn volume(mount: &Mount) -> Result<Tree, Error> {
         kernel::set_attributes(Mounted::Tree(tree.as_fd()), libc::MOUNT_ATTR_RDONLY, 0, false).context(step)?;
     }
     Ok(Tree { tree, target: mount.target.clone(), directory: metadata.is_dir() })
+}
+
+/// Opens the `/etc` files that the Pod shares. Also returns those of which the container needs a
+/// private copy.
+pub fn etc_files(intent: &Intent) -> Result<(Vec<Tree>, Vec<&EtcFile>), Error> {
+    let (mut shared, mut private) = (Vec::new(), Vec::new());
+    for file in intent.etc() {
+        let Some(path) = intent.shared_etc.as_ref().map(|directory| shared_etc::path(directory, file)).filter(|path| path.exists()) else {
+            private.push(file);
+            continue;
+        };
+        let step = || format!("mount the Pod's {}", file.target);
+        let tree = kernel::private_tree(&path).context(step)?;
+        if file.target == shared_etc::HOSTS {
+            // A kubelet rewrites it for every container. Only the Pod itself can make this fail.
+            let _ = shared_etc::restore(&path, &file.content);
+        } else if intent.spec.security.read_only_root {
+            // As with containerd, such a container cannot redirect the DNS queries of the others.
+            kernel::set_attributes(Mounted::Tree(tree.as_fd()), libc::MOUNT_ATTR_RDONLY, 0, false).context(step)?;
+        }
+        shared.push(Tree { tree, target: file.target.clone(), directory: false });
+    }
+    Ok((shared, private))
 }
 
 /// Files that container tools put over their namesakes to show a container its own limits; nothing else may cover parts of `/proc`, or what

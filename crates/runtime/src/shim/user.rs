@@ -6,6 +6,8 @@
 
 use std::path::Path;
 
+use serde::{Deserialize, Serialize};
+
 use super::inside_root;
 use crate::Error;
 
@@ -16,7 +18,7 @@ const MAX_DATABASE_BYTES: u64 = 1 << 20;
 const MAX_ID: i64 = i32::MAX as i64;
 
 /// The resolved user.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct User {
     pub uid: u32,
     pub gid: u32,

@@ -81,7 +81,13 @@ pub struct Node {
 }
 
 pub fn options(root: &Path) -> LinuxOptions {
-    LinuxOptions { root: root.join("runtime"), shim: env!("CARGO_BIN_EXE_runtime-shim").into(), shim_args: vec!["shim".into()], cni: None }
+    LinuxOptions {
+        root: root.join("runtime"),
+        shim: env!("CARGO_BIN_EXE_runtime-shim").into(),
+        shim_args: vec!["shim".into()],
+        cni: None,
+        rlimits: Vec::new(),
+    }
 }
 
 impl Node {

@@ -1,0 +1,108 @@
+//! Emulates `memory.oom.group` on cgroup v1, where the kernel kills only one process.
+//!
+//! When a cgroup runs out of memory, the kernel notifies it and then its descendants, and only then
+//! picks a victim. If this container is evidently the cause, it is killed at once, before a
+//! script can continue without its child. Otherwise the `oom_kill` counter decides.
+
+use std::{
+    fs::{self, File},
+    io,
+    os::fd::{AsFd, AsRawFd},
+    path::{Path, PathBuf},
+};
+
+use nix::{
+    poll::{PollFd, PollFlags, PollTimeout},
+    sys::eventfd::{EfdFlags, EventFd},
+};
+
+use crate::linux::{cgroup::Layout, cgroup_tree};
+
+/// Milliseconds between two reads of the OOM kill counter after a notification.
+const OOM_RECHECK_MS: u16 = 2;
+/// Reads of the OOM kill counter after a notification. The kernel first logs a report, which can
+/// take seconds on a serial console.
+const OOM_RECHECKS: u32 = 2_500;
+
+/// Watches one container's v1 memory cgroup.
+pub struct OomGroup {
+    layout: &'static Layout,
+    cgroup: String,
+    directory: PathBuf,
+    /// Notifications for the container, its Pod and the parent of all Pods. `None` if the kernel
+    /// has none (`PREEMPT_RT`); a kill is then noticed when the container exits.
+    events: Option<[EventFd; 3]>,
+    /// Notifications read so far from each of `events`.
+    totals: [u64; 3],
+    rechecks: u32,
+    killed: bool,
+}
+
+impl OomGroup {
+    /// Starts watching. Returns `None` unless the memory controller is on cgroup v1.
+    pub fn watch(layout: &'static Layout, cgroup: &str) -> Option<Self> {
+        let Layout::V1 { .. } = layout else { return None };
+        let directory = layout.directory("memory", cgroup)?;
+        let pod = directory.parent()?;
+        let all_pods = pod.parent()?;
+        // Ancestors first, so that no event of theirs is seen only by a descendant.
+        let events = subscribe(all_pods).and_then(|all_pods| {
+            let pod = subscribe(pod)?;
+            Ok([subscribe(&directory)?, pod, all_pods])
+        });
+        let events = events.inspect_err(|error| super::tell(format_args!("shim: failed to watch {cgroup} for OOM events: {error}"))).ok();
+        Some(OomGroup { layout, cgroup: cgroup.to_owned(), directory, events, totals: [0; 3], rechecks: 0, killed: false })
+    }
+
+    pub fn poll_fd(&self) -> Option<PollFd<'_>> {
+        self.events.as_ref().map(|[own, ..]| PollFd::new(own.as_fd(), PollFlags::POLLIN))
+    }
+
+    /// How soon [`Self::should_kill`] must be called again, even without a notification.
+    pub fn timeout(&self) -> Option<PollTimeout> {
+        (self.rechecks > 0).then(|| OOM_RECHECK_MS.into())
+    }
+
+    /// Whether the container must be killed now. `notified`: `poll_fd` is readable.
+    /// `timed_out`: the wait ended without any event.
+    pub fn should_kill(&mut self, notified: bool, timed_out: bool) -> bool {
+        if notified {
+            self.rechecks = OOM_RECHECKS;
+        }
+        if self.rechecks == 0 {
+            return false;
+        }
+        self.rechecks -= u32::from(timed_out);
+        self.killed = (notified && self.caused_event()) || self.is_out_of_memory();
+        self.killed
+    }
+
+    /// Whether the kernel or the shim has killed a process of the container for lack of memory.
+    pub fn is_out_of_memory(&self) -> bool {
+        self.killed || cgroup_tree::oom_kills(self.layout, &self.cgroup) > 0
+    }
+
+    fn caused_event(&mut self) -> bool {
+        let Some(events) = &self.events else { return false };
+        // Read in the reverse order of notification: an ancestor's total never lags behind.
+        for (total, event) in self.totals.iter_mut().zip(events) {
+            *total += event.read().unwrap_or(0);
+        }
+        let [own, pod, all_pods] = self.totals;
+        // The limit of a Pod with one container equals that container's, and is often reached first.
+        own > pod || (pod > all_pods && self.fills_pod())
+    }
+
+    /// Whether the container holds nine tenths of the Pod's limit, which makes it the cause.
+    fn fills_pod(&self) -> bool {
+        let read = |file: &str| fs::read_to_string(self.directory.join(file)).ok()?.trim().parse::<u64>().ok();
+        read("memory.usage_in_bytes").zip(read("../memory.limit_in_bytes")).is_some_and(|(usage, limit)| usage >= limit / 10 * 9)
+    }
+}
+
+fn subscribe(directory: &Path) -> io::Result<EventFd> {
+    let event = EventFd::from_flags(EfdFlags::EFD_CLOEXEC | EfdFlags::EFD_NONBLOCK)?;
+    let control = File::open(directory.join("memory.oom_control"))?;
+    fs::write(directory.join("cgroup.event_control"), format!("{} {}", event.as_fd().as_raw_fd(), control.as_raw_fd()))?;
+    Ok(event)
+}

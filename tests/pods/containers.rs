@@ -1,0 +1,80 @@
+//! What programs expect of a container runtime: shared `/etc` files, 32-bit system calls, image
+//! volumes, resource limits and OOM kills. The manifests are in `tests/cases/containers`.
+
+use std::{fs, process::Command};
+
+use crate::fixture::{self, Kubectl, PIECEWORK, Server, newest_kubectl, text};
+
+fn case(name: &str) -> String {
+    fs::read_to_string(fixture::repository().join(format!("tests/cases/containers/{name}.yaml"))).unwrap()
+}
+
+/// Waits until a Job ends with `expected`, and returns the log of its container `main`.
+fn finish(k: &Kubectl, name: &str, expected: &str) -> String {
+    let selector = format!("--field-selector=metadata.name={name}");
+    let is_final = |types: &str| types.contains("Complete") || types.contains("Failed");
+    let conditions = k.watch_until(&["jobs", &selector], "{.status.conditions[*].type}", is_final).unwrap_or_default();
+    let log = k.output(&["logs", &format!("job/{name}"), "-c", "main"]);
+    assert!(conditions.contains(expected), "{name}: {conditions}\n{}\n{}", text(&log), k.ok(&["describe", "pods"]));
+    String::from_utf8(log.stdout).unwrap()
+}
+
+fn complete(k: &Kubectl, name: &str) -> String {
+    k.apply(&case(name));
+    finish(k, name, "Complete")
+}
+
+/// Starts a Job that only waits, as a target for `kubectl exec`.
+fn start_idle_job(k: &Kubectl) {
+    let job = fixture::job("idle", "  backoffLimit: 0\n", "Never", "sleep 100000");
+    k.apply(&format!("{job}        resources: {{limits: {{memory: 32Mi}}}}\n"));
+    k.wait("jsonpath={.status.ready}=1", "job/idle");
+}
+
+pub fn etc_files_are_shared(k: &Kubectl) {
+    assert_eq!(complete(k, "sidecar-resolver"), "nameserver 192.0.2.53\n");
+    complete(k, "etc-files");
+}
+
+#[cfg(target_arch = "x86_64")]
+pub fn i386_programs_run_under_the_filter(k: &Kubectl) {
+    assert_eq!(complete(k, "program-32-bit"), "ran\n");
+    complete(k, "i386-calls");
+}
+
+pub fn image_volumes_are_node_directories(k: &Kubectl) {
+    assert_eq!(complete(k, "image-volume"), "mounted\n");
+    complete(k, "image-volume-content");
+}
+
+pub fn open_files_follow_the_node(k: &Kubectl) {
+    assert!(complete(k, "open-files").ends_with("\n1500\n"));
+
+    let directory = tempfile::tempdir().unwrap();
+    let data = directory.path().join("data");
+    fixture::import_busybox(&data);
+    let mut server = Server::start_in(&data, &["--default-ulimit=nofile=1600:1700", "--default-ulimit=stack=4194304"]);
+    let k = Kubectl::new(&newest_kubectl(), &server, "default");
+    assert_eq!(complete(&k, "open-files"), "1600\n1700\n1500\n");
+    start_idle_job(&k);
+    assert_eq!(k.ok(&["exec", "job/idle", "--", "sh", "-c", "ulimit -n; ulimit -s"]), "1600\n4096\n");
+    server.stop();
+
+    // No kernel grants this.
+    let manifest = fixture::repository().join("tests/cases/containers/open-files.yaml");
+    let output =
+        Command::new(PIECEWORK).args(["run", "--default-ulimit=nofile=unlimited", "--data-dir"]).args([data, manifest]).output().unwrap();
+    assert!(!output.status.success() && text(&output).contains("--default-ulimit nofile exceeds"), "{}", text(&output));
+}
+
+pub fn an_oom_kill_ends_the_container(k: &Kubectl) {
+    k.apply(&case("child-out-of-memory"));
+    start_idle_job(k);
+    k.fails(&["exec", "job/idle", "--", "dd", "if=/dev/zero", "of=/dev/null", "bs=100M", "count=1"]);
+    for name in ["child-out-of-memory", "idle"] {
+        assert!(!finish(k, name, "Failed").contains("published"));
+        let pod = crate::pod(k, name);
+        let state = &pod["status"]["containerStatuses"][0]["state"]["terminated"];
+        assert!(state["reason"] == "OOMKilled" && state["exitCode"] == 137, "{name}: {state}");
+    }
+}
