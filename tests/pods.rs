@@ -2,6 +2,8 @@
 //! real kubectl.
 #![allow(clippy::unwrap_used)]
 
+#[path = "pods/compat.rs"]
+mod compat;
 #[path = "pods/containers.rs"]
 mod containers;
 mod fixture;
@@ -56,7 +58,11 @@ fn main() {
         server.import("../tests/cases/containers/with-volume-image");
         server
     };
-    suite::run(&Arguments::from_args(), start, CHECKS.iter().map(|(name, check)| (String::from(*name), newest_kubectl(), *check)));
+    suite::run(
+        &Arguments::from_args(),
+        start,
+        CHECKS.iter().chain(compat::CHECKS).map(|(name, check)| (String::from(*name), newest_kubectl(), *check)),
+    );
 }
 
 /// The only Pod of a Job.

@@ -80,7 +80,9 @@ pub struct Answer {
 pub async fn send(client: &Client, method: Method, path: &str, object: &Value) -> Answer {
     let request = Request::builder().method(method).uri(path).header(header::CONTENT_TYPE, "application/json");
     let (head, body) = client.send(request.body(object.to_string().into_bytes().into()).unwrap()).await.unwrap().into_parts();
-    let warnings = head.headers.get_all(header::WARNING).iter().map(|warning| warning.to_str().unwrap().to_owned()).collect();
+    let warnings = head.headers.get_all(header::WARNING).iter().map(|warning| warning.to_str().unwrap().to_owned());
+    // Warnings about fields that have no effect here (docs/compat.md) have no upstream counterpart.
+    let warnings = warnings.filter(|warning| !warning.contains("piecework ")).collect();
     let mut body: Value = serde_json::from_slice(&body.collect_bytes().await.unwrap()).unwrap();
     // Who owns which field is not compared: upstream counts zeros that nobody wrote.
     body["metadata"].as_object_mut().unwrap().remove("managedFields");

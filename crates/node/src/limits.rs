@@ -101,8 +101,7 @@ pub const PRESSURE_TRANSITION: Duration = Duration::from_secs(300);
 pub const EVICTION_WAIT_SECONDS: i64 = 30;
 /// Grace period of a Pod that is evicted at once, seconds (upstream's immediateEvictionGracePeriodSeconds).
 pub const EVICTION_GRACE_SECONDS: i64 = 1;
-/// Seconds between the stop signal and SIGKILL for a container whose pre-stop hook, or whose wait for others, used up the grace period
-/// (spec/jobs.md 9.6), or whose Pod was deleted by force.
+/// Minimum seconds between the stop signal and SIGKILL, as on a kubelet (spec/jobs.md 9.6).
 pub const LEAST_GRACE_SECONDS: i64 = 2;
 /// Bytes of the files that one container's volumes have from ConfigMaps, Secrets and fields of the Pod, with a page for each. One object
 /// has a MiB at most, but a Pod can mount it thousands of times.

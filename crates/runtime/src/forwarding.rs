@@ -148,6 +148,8 @@ pub struct Forwarding {
     pub virtual_range: Option<AddressRange>,
     /// For connections from Pods only: the machine's own and others' are left alone, unless they come to one of `node_ports`.
     pub services: BTreeMap<Virtual, Delivery>,
+    /// The `services` that are also reachable from the host's network, for `hostNetwork` Pods.
+    pub from_host: BTreeSet<Virtual>,
     /// Of some of `services`, and their node ports.
     pub only_here: BTreeMap<Virtual, OnlyHere>,
     /// For connections from anywhere to an address of the machine.

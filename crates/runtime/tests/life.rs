@@ -209,8 +209,6 @@ async fn what_cannot_be_started_says_why() {
     node.sandbox("p", false).await;
     let mut nobody = node.container("p", "user", &["true"]);
     nobody.user = "nobody".into();
-    let mut capability = node.container("p", "capability", &["true"]);
-    capability.security.add_capabilities = vec!["NONSENSE".into()];
     let mut layer = node.container("p", "layer", &["true"]);
     layer.layers = vec![PathBuf::from("/nonexistent/layer")];
     let rows = [
@@ -222,7 +220,6 @@ async fn what_cannot_be_started_says_why() {
         // Where `$(NAME)` is not replaced any further, no kernel starts anything (`node::resolve::expand`).
         (node.container("p", "long", &["true", &"x".repeat(2 << 20)]), "exec \"/bin/true\": argument list too long"),
         (nobody, "unable to find user nobody: no matching entries in passwd file"),
-        (capability, "unknown capability \"NONSENSE\""),
         (layer, "find image layer /nonexistent/layer: No such file or directory (os error 2)"),
     ];
     for (spec, expected) in rows {

@@ -313,3 +313,11 @@ fn no_directory_is_made_for_a_claim_with_a_selector() {
     let claims = Claims::new(vec![picky], Vec::new(), &classes(), Some("one"));
     assert_eq!(claims.find(&user("p", &["c"], json!({})), &nodes(&["one"])[0], &BTreeSet::new()), Err(NOT_FOUND));
 }
+
+#[test]
+fn the_user_of_a_read_write_once_pod_claim_is_preempted() {
+    let claims = world(json!({"spec": {"accessModes": ["ReadWriteOncePod"], "volumeName": "anywhere"}}));
+    let placed = crate::tests::placed(&[user("low", &["c"], json!({"nodeName": "a"}))]);
+    let decisions = schedule(&nodes(&["a", "b"]), &placed, &[user("high", &["c"], json!({"priority": 1}))], &[], &claims, &[]);
+    assert_eq!(crate::tests::told(&decisions), ["high on a without low"]);
+}

@@ -5,6 +5,7 @@
 //! waiting Pod, in the order of the queue. Never: a clock, randomness, I/O. A constraint that is not built makes a Pod unschedulable with a
 //! message that names the field; it is never ignored.
 
+mod blockers;
 pub mod claims;
 pub mod demand;
 pub mod filter;
@@ -151,7 +152,7 @@ fn decide<'a>(
         }
         Readiness::Refused(why) => {
             let message = format!("0/{} nodes are available: {why}.", rooms.len());
-            return match search.choose(pod, &demand, rooms, &BTreeSet::new(), |_| None) {
+            return match search.choose(pod, &demand, rooms, &BTreeSet::new(), |_| Ok(Vec::new())) {
                 Ok(_) => unschedulable(message, false),
                 Err(none) => unschedulable(format!("{message} preemption: {}", none.why), none.keeps_promise),
             };
@@ -195,7 +196,14 @@ fn decide<'a>(
         return Some(if choices.is_empty() { Decision::Bind { pod, node } } else { Decision::Select { pod, node, claims: choices } });
     }
     let message = refusals.told(rooms.len());
-    let victims = search.choose(pod, &demand, rooms, &curable, placement);
+    let find_blockers = |room: &Room<'a>| match placement(room) {
+        None => Ok(Vec::new()),
+        Some(reason) if PASSING.contains(&reason) && claims.find(pod, room.node, volumes).is_ok() => {
+            blockers::find(pod, room, rooms, namespaces, claims).ok_or(reason)
+        }
+        Some(reason) => Err(reason),
+    };
+    let victims = search.choose(pod, &demand, rooms, &curable, find_blockers);
     // The Pods behind this one in the queue must not take the room that becomes free for it.
     let promised = match &victims {
         Ok(victims) => Some(victims.node),

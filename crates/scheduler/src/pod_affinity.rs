@@ -62,6 +62,12 @@ pub fn repels(pod: &Pod) -> bool {
     !terms(pod, false).0.is_empty()
 }
 
+/// Whether a required anti-affinity term of either Pod selects the other.
+pub fn conflicts(pod: &Pod, other: &Pod, namespaces: &Namespaces) -> bool {
+    let avoids = |owner: &Pod, target: &Pod| terms(owner, false).0.iter().any(|term| speaks_of(term, owner, target, namespaces));
+    avoids(pod, other) || avoids(other, pod)
+}
+
 /// Whether `other` is one of the Pods that the term of `owner` speaks of.
 fn speaks_of(term: &PodAffinityTerm, owner: &Pod, other: &Pod, namespaces: &Namespaces) -> bool {
     let namespace = other.metadata.namespace.as_deref().unwrap_or_default();

@@ -1,8 +1,7 @@
 //! Whose room a Pod of higher priority may take (spec/jobs.md 9.9, 11).
 //!
 //! In: a Pod that fits nowhere, the rooms, the disruption budgets. Out: one node and the Pods that must leave it, against as few budgets as
-//! possible, as few and as unimportant as possible, or why none. Never: a Pod of the same or a higher priority; a node where room is not
-//! what is missing.
+//! possible, as few and as unimportant as possible, or why none. Never: a Pod of the same or a higher priority.
 
 use crate::{
     Reasons,
@@ -85,8 +84,8 @@ impl<'a> Search<'a> {
         Search { budgets, namespaces, named: BTreeSet::new(), in_vain: BTreeMap::new() }
     }
 
-    /// Chooses among the nodes where it can help that others leave. `refusal` says whether the Pods that stay (of the whole cluster) allow
-    /// the node.
+    /// Chooses among the nodes where it can help that others leave. `find_blockers` returns the Pods that must leave a node
+    /// regardless of resources, or why no eviction makes the node suitable.
     ///
     /// # Errors
     /// Nobody leaves.
@@ -96,7 +95,7 @@ impl<'a> Search<'a> {
         demand: &Demand,
         rooms: &BTreeMap<&'a str, Room<'a>>,
         curable: &BTreeSet<&str>,
-        refusal: impl Fn(&Room<'a>) -> Option<&'static str>,
+        find_blockers: impl Fn(&Room<'a>) -> Result<Vec<&'a Arc<Pod>>, &'static str>,
     ) -> Result<Victims<'a>, NoVictims> {
         if let Some(why) = bar(pod, rooms, curable) {
             return Err(NoVictims { why: why.to_owned(), keeps_promise: true });
@@ -107,10 +106,14 @@ impl<'a> Search<'a> {
                 reasons.add("Preemption is not helpful for scheduling".to_owned());
                 continue;
             }
-            // `refusal` may look at every Pod of the cluster, so it is asked last.
-            match self.on(name, pod, demand, room, rooms).map(|leaving| (leaving, refusal(room))) {
-                Ok((leaving, None)) => possible.push((*name, leaving)),
-                Ok((_, Some(reason))) => reasons.add(reason.to_owned()),
+            // `find_blockers` may look at every Pod of the cluster, so it is asked last.
+            let leaving = self.on(name, pod, demand, room, rooms, &[]).and_then(|leaving| match find_blockers(room) {
+                Ok(blockers) if blockers.is_empty() => Ok(leaving),
+                Ok(blockers) => self.on(name, pod, demand, room, rooms, &blockers),
+                Err(reason) => Err(vec![reason.to_owned()]),
+            });
+            match leaving {
+                Ok(leaving) => possible.push((*name, leaving)),
                 Err(why) => why.into_iter().for_each(|reason| reasons.add(reason)),
             }
         }
@@ -142,6 +145,7 @@ impl<'a> Search<'a> {
         demand: &Demand,
         room: &Room<'a>,
         rooms: &BTreeMap<&str, Room<'_>>,
+        blockers: &[&Arc<Pod>],
     ) -> Result<Leaving<'a>, Vec<String>> {
         // Thousands may ask in vain in each round: that must not mean a look at every Pod of the node.
         if room.lowest >= priority(pod) {
@@ -152,15 +156,20 @@ impl<'a> Search<'a> {
         }
         let stays = |other: &Pod| {
             let name = (other.metadata.namespace.as_deref(), other.metadata.name.as_deref());
-            other.metadata.deletion_timestamp.is_none() && !self.named.contains(&name)
+            other.metadata.deletion_timestamp.is_none() && !self.named.contains(&name) && !contains(blockers, other)
         };
         let needed = pod_affinity::needed(pod, room, rooms, self.namespaces, stays);
-        let found = victims(pod, demand, room, &needed, self.budgets);
+        let found = victims(pod, demand, room, &needed, blockers, self.budgets);
         if let (Err(why), true) = (&found, needed.is_empty()) {
             self.in_vain.insert(node, (priority(pod), demand.clone(), why.clone()));
         }
         found
     }
+}
+
+/// Whether this very Pod object is in the list.
+pub(crate) fn contains(pods: &[&Arc<Pod>], pod: &Pod) -> bool {
+    pods.iter().any(|listed| std::ptr::eq(Arc::as_ptr(listed), pod))
 }
 
 /// Who would leave one node.
@@ -171,7 +180,7 @@ struct Leaving<'a> {
 }
 
 /// Ascends from the Pod that began first; true: it has not begun.
-type Begun<'a> = (bool, Option<&'a Time>);
+pub(crate) type Begun<'a> = (bool, Option<&'a Time>);
 
 fn begun(pod: &Pod) -> Begun<'_> {
     let start = pod.status.as_ref().and_then(|status| status.start_time.as_ref());
@@ -179,7 +188,7 @@ fn begun(pod: &Pod) -> Begun<'_> {
 }
 
 /// Ascends from the most important Pod. Among equals it is the one that began first: it has done more.
-fn rank(pod: &Pod) -> (Reverse<i32>, Begun<'_>, Option<&str>, Option<&str>) {
+pub(crate) fn rank(pod: &Pod) -> (Reverse<i32>, Begun<'_>, Option<&str>, Option<&str>) {
     (Reverse(priority(pod)), begun(pod), pod.metadata.namespace.as_deref(), pod.metadata.name.as_deref())
 }
 
@@ -213,7 +222,8 @@ fn counts(budget: &PodDisruptionBudget, pod: &Pod) -> bool {
 }
 
 /// The fewest Pods of lower priority without which the Pod fits: all of them leave, and as many as possible come back, first those that
-/// budgets keep, then the most important, last those that are leaving anyway. Those that it has `needed` stay.
+/// budgets keep, then the most important, last those that are leaving anyway. Those that it has `needed` stay,
+/// and `blockers` leave in any case.
 ///
 /// # Errors
 /// What is still in the way when all have left.
@@ -222,9 +232,10 @@ fn victims<'a>(
     demand: &Demand,
     room: &Room<'a>,
     needed: &[&Arc<Pod>],
+    blockers: &[&Arc<Pod>],
     budgets: &[Arc<PodDisruptionBudget>],
 ) -> Result<Leaving<'a>, Vec<String>> {
-    let may_leave = |other: &&Arc<Pod>| priority(other) < priority(pod) && !needed.iter().any(|needed| Arc::ptr_eq(needed, other));
+    let may_leave = |other: &&Arc<Pod>| priority(other) < priority(pod) && (contains(blockers, other) || !contains(needed, other));
     let mut lower: Vec<&'a Arc<Pod>> = room.placed.iter().copied().filter(may_leave).collect();
     let mut without = room.clone();
     lower.iter().for_each(|other| without.give_back(&Demand::of(other)));
@@ -240,7 +251,7 @@ fn victims<'a>(
     for (protected, other) in lower {
         let its = Demand::of(other);
         without.take(&its);
-        if !filter::shortages(demand, &without).is_empty() {
+        if contains(blockers, other) || !filter::shortages(demand, &without).is_empty() {
             without.give_back(&its);
             leaving.pods.push(other);
             leaving.violations += usize::from(protected);

@@ -100,6 +100,12 @@ impl<'a> Counts<'a> {
     }
 }
 
+/// Whether `other` counts towards a spread constraint of `pod`.
+pub fn competes(pod: &Pod, other: &Pod) -> bool {
+    let mut constraints = pod.spec.iter().flat_map(|spec| spec.topology_spread_constraints.iter().flatten());
+    constraints.any(|constraint| counted(constraint, pod, other))
+}
+
 fn counted(constraint: &TopologySpreadConstraint, pod: &Pod, other: &Pod) -> bool {
     other.metadata.deletion_timestamp.is_none() && other.metadata.namespace == pod.metadata.namespace && matches(constraint, other)
 }

@@ -1,4 +1,4 @@
-//! What is allowed but likely not meant in Secrets and claims: texts for `Warning` headers, as upstream (and Go's TLS library) has them.
+//! What is allowed but likely not meant in Secrets, Services and claims: texts for `Warning` headers, as upstream (and Go's TLS library) has them.
 //!
 //! In: a prepared object. Out: one sentence per surprise. Never: an error, a secret.
 
@@ -11,8 +11,20 @@ pub fn of(kind: &Kind, object: &Value) -> Vec<String> {
     match kind.kind {
         "PersistentVolumeClaim" => claim(object),
         "Secret" if object["type"] == "kubernetes.io/tls" => key_pair(&object["data"]).into_iter().collect(),
+        "Service" => service(&object["spec"]),
         _ => vec![],
     }
+}
+
+fn service(spec: &Value) -> Vec<String> {
+    let mut warnings = vec![];
+    if spec["type"] != "ExternalName" && spec["externalName"].as_str().is_some_and(|name| !name.is_empty()) {
+        warnings.push("spec.externalName is ignored when spec.type is not \"ExternalName\"".to_owned());
+    }
+    if spec["loadBalancerSourceRanges"].as_array().is_some_and(|ranges| !ranges.is_empty()) {
+        warnings.push("spec.loadBalancerSourceRanges: piecework has no load balancer, and node ports are open to all clients".to_owned());
+    }
+    warnings
 }
 
 fn claim(claim: &Value) -> Vec<String> {

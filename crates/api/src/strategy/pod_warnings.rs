@@ -43,12 +43,25 @@ pub fn pod(pod: &Value) -> Vec<String> {
     warnings
 }
 
+/// Reports AppArmor and SELinux settings that are accepted but add no confinement.
+fn warn_of_security_modules(spec: &Value, path: &str, warnings: &mut Vec<String>) {
+    let containers = ["initContainers", "containers"].into_iter().filter_map(|list| spec[list].as_array()).flatten();
+    let contexts: Vec<&Value> = containers.chain([spec]).map(|owner| &owner["securityContext"]).collect();
+    if contexts.iter().any(|context| context["appArmorProfile"]["type"] == "RuntimeDefault") {
+        warnings.push(format!("{path}: appArmorProfile RuntimeDefault takes effect only where piecework uses a CRI runtime"));
+    }
+    if contexts.iter().any(|context| context["seLinuxOptions"].as_object().is_some_and(|options| !options.is_empty())) {
+        warnings.push(format!("{path}: seLinuxOptions has no effect: piecework does not set SELinux labels"));
+    }
+}
+
 /// A template; `before` is its path with a dot at the end.
 pub fn template(template: &Value, before: &str) -> Vec<String> {
     let (annotations, spec) = (&template["metadata"]["annotations"], &template["spec"]);
     let (noted, path) = (format!("{before}metadata.annotations"), format!("{before}spec"));
     let mut warnings = vec![];
     nodes(spec, &path, &mut warnings);
+    warn_of_security_modules(spec, &path, &mut warnings);
     for (key, why) in OLD_ANNOTATIONS.iter().filter(|(key, _)| !annotations[*key].is_null()) {
         warnings.push(format!("{noted}[{key}]: {why}"));
     }

@@ -16,11 +16,10 @@ pub const JOB: &[Refusal] = &[row("scheduling", Present, "does not schedule grou
 
 /// Refused fields of a Service's `spec`, beside those that the API itself refuses for its type. `loadBalancerIP` and `loadBalancerClass`
 /// are wishes to a load balancer: nobody provides one, and `kubectl get` says so (`<pending>`).
+/// `loadBalancerSourceRanges` is also for a load balancer, and `trafficDistribution` is a hint.
 pub const SERVICE: &[Refusal] = &[
     row("externalIPs", Set, "serves Services under addresses of the cluster and its nodes only"),
-    row("loadBalancerSourceRanges", Set, "lets everybody reach the ports of nodes"),
     row("ipFamilyPolicy", Other(&["SingleStack", "PreferDualStack"]), "serves one address family"),
-    row("trafficDistribution", Set, "does not prefer near endpoints"),
 ];
 
 /// Refused fields of a PersistentVolumeClaim's `spec`.
@@ -64,17 +63,14 @@ pub const VOLUME: &[Refusal] = &[
 pub const POD: &[Refusal] = &[
     // Containers.
     row("containers[].lifecycle.postStart.tcpSocket", Present, HOOK_TCP),
-    row("containers[].lifecycle.preStop.tcpSocket", Present, HOOK_TCP),
     row("containers[].volumeDevices", Set, "does not attach block devices"),
     row("containers[].restartPolicyRules[].action", Other(&["Restart"]), "restarts the container that ended, not the whole Pod"),
-    row("containers[].env[].valueFrom.fileKeyRef", Present, "does not read variables from files yet"),
     row("containers[].resources.limits", ResourcesOther(&["cpu", "memory", "ephemeral-storage"]), "does not limit this resource yet"),
     row("containers[].resources.requests", ResourcesOther(&["cpu", "memory", "ephemeral-storage"]), "does not know this resource"),
     row("containers[].resources.claims", Set, "does not allocate devices"),
     row("containers[].volumeMounts[].bindMountOptions", Present, "does not take mount options"),
-    row("containers[].securityContext.seLinuxOptions", Set, "does not set SELinux labels"),
-    row("containers[].securityContext.windowsOptions", Set, "runs Linux containers only"),
-    row("containers[].securityContext.appArmorProfile.type", Other(&["Unconfined"]), NO_APP_ARMOR),
+    row("containers[].securityContext.windowsOptions.hostProcess", Set, "runs Linux containers only"),
+    row("containers[].securityContext.appArmorProfile.type", Other(&["RuntimeDefault", "Unconfined"]), NO_APP_ARMOR),
     row("containers[].securityContext.appArmorProfile.localhostProfile", Set, NO_APP_ARMOR),
     // Volumes: parts of the sources that are mounted, and all other sources.
     row("volumes[].emptyDir.medium", Other(&["Memory"]), "keeps emptyDir volumes on disk or in memory"),
@@ -126,10 +122,8 @@ pub const POD: &[Refusal] = &[
     row("resources.requests", ResourcesOther(&["cpu", "memory"]), "does not know this resource"),
     row("resources.claims", Set, "does not allocate devices"),
     row("evictionResponders", Set, "does not ask before eviction"),
-    row("securityContext.seLinuxOptions", Set, "does not set SELinux labels"),
-    row("securityContext.seLinuxChangePolicy", Set, "does not set SELinux labels"),
-    row("securityContext.windowsOptions", Set, "runs Linux containers only"),
-    row("securityContext.appArmorProfile.type", Other(&["Unconfined"]), NO_APP_ARMOR),
+    row("securityContext.windowsOptions.hostProcess", Set, "runs Linux containers only"),
+    row("securityContext.appArmorProfile.type", Other(&["RuntimeDefault", "Unconfined"]), NO_APP_ARMOR),
     row("securityContext.appArmorProfile.localhostProfile", Set, NO_APP_ARMOR),
     row("securityContext.sysctls[].name", OtherSysctl(SAFE_SYSCTLS), "sets only kernel parameters that are safe for the whole node"),
     // Scheduling.
@@ -227,12 +221,24 @@ pub const HONOURED_POD: &[&str] = &[
     "securityContext.supplementalGroups",
     "securityContext.supplementalGroupsPolicy",
     "securityContext.sysctls[].value",
+    // No effect, as on a Linux node without SELinux.
+    "securityContext.seLinuxChangePolicy",
+    "securityContext.seLinuxOptions.**",
+    "securityContext.windowsOptions.gmsaCredentialSpec",
+    "securityContext.windowsOptions.gmsaCredentialSpecName",
+    "securityContext.windowsOptions.runAsUserName",
+    "containers[].securityContext.seLinuxOptions.**",
+    "containers[].securityContext.windowsOptions.gmsaCredentialSpec",
+    "containers[].securityContext.windowsOptions.gmsaCredentialSpecName",
+    "containers[].securityContext.windowsOptions.runAsUserName",
+    // Containers.
     "containers[].args",
     "containers[].command",
     "containers[].env[].name",
     "containers[].env[].value",
     "containers[].env[].valueFrom.configMapKeyRef.**",
     "containers[].env[].valueFrom.fieldRef.**",
+    "containers[].env[].valueFrom.fileKeyRef.**",
     "containers[].env[].valueFrom.resourceFieldRef.**",
     "containers[].env[].valueFrom.secretKeyRef.**",
     "containers[].envFrom.**",
@@ -244,6 +250,8 @@ pub const HONOURED_POD: &[&str] = &[
     "containers[].lifecycle.preStop.exec.**",
     "containers[].lifecycle.preStop.httpGet.**",
     "containers[].lifecycle.preStop.sleep.**",
+    // Fails when it runs, as on a kubelet, which does not affect the container.
+    "containers[].lifecycle.preStop.tcpSocket.**",
     "containers[].lifecycle.stopSignal",
     "containers[].livenessProbe.exec.**",
     "containers[].livenessProbe.failureThreshold",

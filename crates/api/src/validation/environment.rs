@@ -2,7 +2,7 @@
 //!
 //! In: the container. Out: field errors. Never: a check that the referenced ConfigMap or Secret exists (the node agent's business).
 
-use super::read::{list, present, text};
+use super::read::{list, present, shaped, text};
 use crate::{names, quantity, status::FieldError};
 use piecework_json::Value;
 
@@ -89,6 +89,30 @@ fn source(variable: &Value, path: &str, errors: &mut Vec<FieldError>) {
         errors.push(FieldError::invalid(path, "", "may not be specified when `value` is not empty"));
     } else if given.len() > 1 {
         errors.push(FieldError::invalid(path, "", "may not have more than one field specified at a time"));
+    }
+}
+
+/// Validates every `fileKeyRef` of a Pod spec: each names a key in a file of an `emptyDir` volume.
+pub fn validate_file_references(spec: &Value, path: &str, errors: &mut Vec<FieldError>) {
+    for field in ["containers", "initContainers", "ephemeralContainers"] {
+        for (index, container) in list(spec, field).iter().enumerate() {
+            let references = list(container, "env").iter().map(|variable| &variable["valueFrom"]["fileKeyRef"]);
+            for (position, reference) in references.enumerate().filter(|(_, reference)| !reference.is_null()) {
+                validate_file_reference(spec, reference, &format!("{path}.{field}[{index}].env[{position}].valueFrom.fileKeyRef"), errors);
+            }
+        }
+    }
+}
+
+fn validate_file_reference(spec: &Value, reference: &Value, path: &str, errors: &mut Vec<FieldError>) {
+    for field in ["key", "volumeName", "path"].into_iter().filter(|field| text(reference, field).is_empty()) {
+        errors.push(FieldError::required(format!("{path}.{field}"), ""));
+    }
+    shaped(reference, path, "key", names::environment_name, errors);
+    errors.extend(super::volume::below(text(reference, "path"), &format!("{path}.path")));
+    let name = text(reference, "volumeName");
+    if !name.is_empty() && !list(spec, "volumes").iter().any(|volume| text(volume, "name") == name && present(volume, "emptyDir")) {
+        errors.push(FieldError::invalid(format!("{path}.volumeName"), name, "must name an emptyDir volume of the Pod"));
     }
 }
 

@@ -3,7 +3,7 @@
 //! In: the spec and its path. Out: field errors. Never: rules of what may change (`pod_update`) or of what this version runs (`supported`).
 
 use super::{
-    container, ephemeral, lifecycle, metadata, neighbours, placement, pod_annotations, pod_network,
+    container, environment, ephemeral, lifecycle, metadata, neighbours, placement, pod_annotations, pod_network,
     read::{in_range, int, list, one_of, present, shaped, text},
     resources, security, volume,
 };
@@ -64,6 +64,7 @@ pub fn spec(spec: &Value, path: &str, errors: &mut Vec<FieldError>) {
     containers(spec, &format!("{path}.containers"), &volumes, errors);
     init_containers(spec, &format!("{path}.initContainers"), &volumes, errors);
     ephemeral::containers(spec, &format!("{path}.ephemeralContainers"), &volumes, errors);
+    environment::validate_file_references(spec, path, errors);
     resources::of_pod(spec, path, errors);
     ports_of_the_node(spec, path, errors);
     one_of(spec, path, "restartPolicy", &["Always", "OnFailure", "Never"], errors);

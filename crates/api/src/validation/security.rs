@@ -37,6 +37,7 @@ pub fn pod(spec: &Value, path: &str, errors: &mut Vec<FieldError>) {
     system_calls(&context["seccompProfile"], &format!("{at}.seccompProfile"), errors);
     app_armor(&context["appArmorProfile"], &format!("{at}.appArmorProfile"), errors);
     among(context, &at, "supplementalGroupsPolicy", &["Merge", "Strict"], errors);
+    among(context, &at, "seLinuxChangePolicy", &["MountOption", "Recursive"], errors);
 }
 
 /// The context of one container.
@@ -112,7 +113,7 @@ fn system_calls(profile: &Value, path: &str, errors: &mut Vec<FieldError>) {
     }
 }
 
-/// All but `Unconfined` is refused afterwards (`supported`).
+/// `Localhost` is refused afterwards (`supported`).
 fn app_armor(profile: &Value, path: &str, errors: &mut Vec<FieldError>) {
     if !profile.is_null() && text(profile, "type").is_empty() {
         errors.push(FieldError::required(format!("{path}.type"), "type is required when appArmorProfile is set"));

@@ -91,9 +91,20 @@ pub fn service(service: &Value, old: Option<&Value>, errors: &mut Vec<FieldError
     }
     from_outside(service, errors);
     one_of(spec, "spec", "internalTrafficPolicy", &["Cluster", "Local"], errors);
-    if spec["type"] != "ExternalName" && !text(spec, "externalName").is_empty() {
-        errors.push(FieldError::forbidden("spec.externalName", "piecework serves this name only when `type` is 'ExternalName'"));
+    one_of(spec, "spec", "trafficDistribution", &["PreferClose", "PreferSameNode", "PreferSameZone"], errors);
+    for (index, range) in list(spec, "loadBalancerSourceRanges").iter().enumerate() {
+        let range = range.as_str().unwrap_or_default().trim();
+        if !is_cidr(range) {
+            let why = "must be a valid CIDR value, (e.g. 10.9.8.0/24 or 2001:db8::/64)";
+            errors.push(FieldError::invalid(format!("spec.LoadBalancerSourceRanges[{index}]"), range, why));
+        }
     }
+}
+
+fn is_cidr(text: &str) -> bool {
+    let Some((address, prefix)) = text.split_once('/') else { return false };
+    let (Ok(address), Ok(prefix)) = (address.parse::<IpAddr>(), prefix.parse::<u8>()) else { return false };
+    prefix <= if address.is_ipv4() { 32 } else { 128 }
 }
 
 /// A Service that is only another name for a host has no address.

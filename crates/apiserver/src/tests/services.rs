@@ -51,7 +51,7 @@ async fn an_address_stays_and_what_is_not_served_is_refused() {
         (json!({"type": "NodePort", "externalTrafficPolicy": "Near"}), "spec.externalTrafficPolicy"),
         (json!({"type": "NodePort", "externalTrafficPolicy": "Local", "healthCheckNodePort": 30_001}), "spec.healthCheckNodePort"),
         (json!({"type": "NodePort", "ports": [{"port": 80, "nodePort": 80}]}), "spec.ports[0].nodePort"),
-        (json!({"type": "LoadBalancer", "loadBalancerSourceRanges": ["192.0.2.0/24"]}), "spec.loadBalancerSourceRanges"),
+        (json!({"type": "LoadBalancer", "loadBalancerSourceRanges": ["192.0.2.0/33"]}), "spec.LoadBalancerSourceRanges[0]"),
         (json!({"internalTrafficPolicy": "Near"}), "spec.internalTrafficPolicy"),
         (json!({"type": "ExternalName"}), "spec.externalName"),
         (json!({"type": "ExternalName", "externalName": "a", "ports": [{"port": 80, "nodePort": 22}]}), "spec.ports[0].nodePort"),

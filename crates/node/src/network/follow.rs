@@ -20,15 +20,15 @@ use tokio::time::{MissedTickBehavior, interval, sleep};
 
 use super::ready::Network;
 use super::services::join;
-use super::{elsewhere, health};
+use super::{elsewhere, health, host_pods};
 use crate::limits::{FORWARDING_CHECK_INTERVAL, FORWARDING_INTERVAL, FORWARDING_RETRY_CAP, NODE_RETRY_CAP};
 
-/// Tells `run` that a Pod with a port of the machine changed.
+/// Tells `run` that a Pod with a host port or the host's network changed.
 pub fn watch_host_ports(informer: &mut Informer<Pod>) -> Arc<Notify> {
     let changed = Arc::new(Notify::new());
     let told = Arc::clone(&changed);
     informer.add_handler(move |delta| {
-        if has_host_port(delta.object()) {
+        if has_host_port(delta.object()) || host_pods::uses_host_network(delta.object()) {
             told.notify_one();
         }
     });
@@ -144,7 +144,11 @@ async fn follow_services(network: &Network, client: kube::Client, changed: Arc<N
 }
 
 fn publish(network: &Network, services: &Cache<Service>, slices: &Cache<EndpointSlice>) {
-    let all = join(&services.list(), &slices.list(), &network.node);
+    let (services, mut slices) = (services.list(), slices.list());
+    if let Some(gateway) = network.gateway() {
+        slices.extend(host_pods::build_slices(&services, &network.pods.list(), gateway));
+    }
+    let all = join(&services, &slices, &network.node);
     network.services.send_if_modified(|known| {
         let differs = **known != all;
         if differs {

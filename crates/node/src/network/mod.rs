@@ -8,6 +8,7 @@ pub mod dns;
 pub mod elsewhere;
 pub mod follow;
 mod health;
+mod host_pods;
 pub mod links;
 mod places;
 pub mod plan;

@@ -1,7 +1,7 @@
 //! What the machine has to deliver: from Services and Pods to addresses and ports. Pure.
 //!
 //! In: Services with their endpoints, Pods of this node. Out: `Forwarding`, the same for the same input in any order. Never: an endpoint
-//! that is not ready (unless the Service asks for it), a port of a Pod that has ended.
+//! that is not ready (unless the Service asks for it, or has only terminating ones), a port of a Pod that has ended.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddrV4};
 use std::sync::Arc;
@@ -17,7 +17,7 @@ pub fn services(all: &Services, forwarding: &mut Forwarding) {
     for service in all.values() {
         let Reach::Address(address) = service.reach else { continue };
         for port in &service.ports {
-            let delivery = Delivery { endpoints: endpoints(service.serving(), port), sticky_seconds: service.sticky_seconds };
+            let delivery = Delivery { endpoints: select_endpoints(service, port, false), sticky_seconds: service.sticky_seconds };
             let inside = Virtual { address, protocol: port.protocol, port: port.port };
             if let Some(number) = port.node_port.filter(|_| !delivery.endpoints.is_empty()) {
                 forwarding.node_ports.insert((port.protocol, number), inside);
@@ -33,11 +33,14 @@ pub fn services(all: &Services, forwarding: &mut Forwarding) {
 /// `None`: everybody meets all endpoints.
 fn only_here(service: &Service, port: &Port) -> Option<OnlyHere> {
     let (from_pods, from_outside) = (service.internal_local, service.external_local);
-    (from_pods || from_outside).then(|| OnlyHere {
-        endpoints: endpoints(service.serving().filter(|endpoint| endpoint.here), port),
-        from_pods,
-        from_outside,
-    })
+    (from_pods || from_outside).then(|| OnlyHere { endpoints: select_endpoints(service, port, true), from_pods, from_outside })
+}
+
+/// Returns the ready endpoints or, without any, the terminating ones that still serve (KEP-1669).
+fn select_endpoints(service: &Service, port: &Port, local_only: bool) -> Vec<SocketAddrV4> {
+    let in_scope = |endpoint: &&Endpoint| endpoint.here || !local_only;
+    let ready = endpoints(service.serving().filter(in_scope), port);
+    if ready.is_empty() { endpoints(service.endpoints.iter().filter(in_scope).filter(|endpoint| endpoint.draining), port) } else { ready }
 }
 
 fn endpoints<'a>(serving: impl Iterator<Item = &'a Endpoint>, port: &Port) -> Vec<SocketAddrV4> {
@@ -165,6 +168,22 @@ mod tests {
             seen.extend(node_ports.map(|((protocol, port), to)| format!("{} {port} -> {}:{}", protocol.name(), to.address, to.port)));
             seen.extend(node_ports_on_loopback(&forwarding, Ipv4Addr::new(10, 4, 0, 1)).map(|(from, to)| format!("{from} -> {to}")));
             assert_eq!(seen, expected, "{spec}");
+        }
+    }
+
+    #[test]
+    fn terminating_endpoints_are_the_last_resort() {
+        let terminating =
+            |serving| json!({"addresses": ["10.4.0.2"], "conditions": {"ready": false, "serving": serving, "terminating": true}});
+        for (endpoints, expected) in [
+            (json!([terminating(true)]), "[10.4.0.2:80]"),
+            (json!([terminating(false)]), "[]"),
+            (json!([terminating(true), {"addresses": ["10.4.0.3"]}]), "[10.4.0.3:80]"),
+        ] {
+            let spec = json!({"clusterIP": "10.96.0.9", "ports": [{"port": 80}]});
+            let mut forwarding = Forwarding::default();
+            services(&from_json(&[service("s", spec)], &[slice("s", json!([{"port": 80}]), endpoints)]), &mut forwarding);
+            assert_eq!(format!("{:?}", forwarding.services.values().next().unwrap().endpoints), expected);
         }
     }
 

@@ -3,12 +3,13 @@
 //! In: the runtime, what is known of the cluster's network, Services and Pods as they change. Out: a network that Pods can be put into,
 //! with names, Services and ports of the machine. Never: a second set of listeners; two changes of the rules at a time.
 
-use std::collections::{BTreeMap, btree_map::Entry};
-use std::net::{IpAddr, SocketAddrV4};
+use std::collections::{BTreeMap, BTreeSet, btree_map::Entry};
+use std::net::{IpAddr, Ipv4Addr, SocketAddrV4};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use k8s_openapi::api::core::v1::Pod;
+use piecework_api::pod::has_ended;
 use piecework_client::backoff::{Backoff, RetryLimits};
 use piecework_client::informer::Cache;
 use piecework_runtime::forwarding::{AddressRange, Delivery, Forwarding, PodNetwork, PodRoute, Protocol, Virtual};
@@ -20,8 +21,8 @@ use tokio::task::{AbortHandle, JoinSet};
 use super::dns::{self, answer::Zone};
 use super::links::{self, Link};
 use super::plan::{self, LoopbackPort};
-use super::services::Services;
-use super::{API_SERVICE_PORT, ClusterNetwork, DOMAIN, relay};
+use super::services::{Reach, Services};
+use super::{API_SERVICE_PORT, ClusterNetwork, DOMAIN, host_pods, relay};
 use crate::limits::{FIRST_RULES_WAIT, FORWARDING_RETRY_CAP, SERVICES_WAIT, WRITE_RETRY_BASE};
 use crate::resolve::dns::ClusterDns;
 
@@ -32,7 +33,7 @@ pub struct Network {
     pub(super) node: String,
     /// `None`: Pods are told nothing of the cluster (simulations).
     pub cluster: Option<ClusterNetwork>,
-    pods: Cache<Pod>,
+    pub(super) pods: Cache<Pod>,
     /// As the API said last.
     pub(super) services: watch::Sender<Arc<Services>>,
     /// The way to Pods on other machines. None: not known yet, or this node is alone.
@@ -114,6 +115,40 @@ impl Network {
         self.ready.get()?.as_ref().map(|ready| ready.pods.range)
     }
 
+    /// The bridge's address, once the Pod network exists.
+    pub(super) fn gateway(&self) -> Option<Ipv4Addr> {
+        self.ready.get()?.as_ref().map(|ready| ready.pods.gateway)
+    }
+
+    /// Makes Services reachable from the host before a `hostNetwork` Pod starts. A failure is only
+    /// logged: such a Pod must also run where there can be no Pod network.
+    pub async fn prepare_host_network(&self) {
+        if self.cluster.is_some()
+            && self.services_known().await.is_ok()
+            && !self.services_from_host().is_empty()
+            && let Err(error) = self.apply().await
+        {
+            tracing::warn!(error, "Services are not reachable from hostNetwork Pods yet");
+        }
+    }
+
+    /// The Service ports to translate for the host. The rules affect all of its processes, so they
+    /// exist only while a `hostNetwork` Pod does, and never for the API server's address, which
+    /// every other cluster on this host uses too.
+    fn services_from_host(&self) -> BTreeSet<Virtual> {
+        let mut all = BTreeSet::new();
+        let is_needed = self.pods.list().iter().any(|pod| host_pods::uses_host_network(pod) && !has_ended(pod));
+        let Some(cluster) = self.cluster.as_ref().filter(|_| is_needed) else { return all };
+        for service in self.services.borrow().values() {
+            if let Reach::Address(address) = service.reach
+                && address != cluster.api_service()
+            {
+                all.extend(service.ports.iter().map(|port| Virtual { address, protocol: port.protocol, port: port.port }));
+            }
+        }
+        all
+    }
+
     /// Services that a container of a Pod in this namespace is told of.
     pub async fn links(&self, namespace: &str, host_network: bool, all: bool) -> Result<Vec<Link>, String> {
         let Some(cluster) = &self.cluster else { return Ok(Vec::new()) };
@@ -163,7 +198,7 @@ impl Network {
     pub(super) async fn apply(&self) -> Result<(), String> {
         // Every machine has these, also one without Pods.
         let has_node_ports = self.services.borrow().values().flat_map(|service| &service.ports).any(|port| port.node_port.is_some());
-        if has_node_ports {
+        if has_node_ports || !self.services_from_host().is_empty() {
             self.ready().await?;
         }
         match (&self.cluster, self.ready.get()) {
@@ -192,6 +227,7 @@ impl Network {
         let mut relays = self.relays.lock().await;
         let mut forwarding = Forwarding { virtual_range: Some(cluster.service_range), ..Forwarding::default() };
         plan::services(&self.services.borrow(), &mut forwarding);
+        forwarding.from_host = self.services_from_host();
         // Whatever the object says: only the agent knows how its Pods reach the API server.
         let service = Virtual { address: cluster.api_service(), protocol: Protocol::Tcp, port: API_SERVICE_PORT };
         forwarding.services.insert(service, Delivery { endpoints: vec![ready.api], sticky_seconds: None });

@@ -12,7 +12,7 @@ use k8s_openapi::api::discovery::v1::EndpointSlice;
 use piecework_runtime::forwarding::Protocol;
 
 /// Label of an EndpointSlice that names its Service.
-const SERVICE_NAME: &str = "kubernetes.io/service-name";
+pub(super) const SERVICE_NAME: &str = "kubernetes.io/service-name";
 /// The policy by which connections stay on the node that they come to.
 const LOCAL: &str = "Local";
 /// How long `sessionAffinity: ClientIP` lasts unless the Service says otherwise, seconds (API reference, ClientIPConfig).
@@ -45,6 +45,8 @@ pub struct Endpoint {
     pub address: Ipv4Addr,
     pub hostname: Option<String>,
     pub ready: bool,
+    /// Terminating, but still passing its readiness probe.
+    pub draining: bool,
     /// On this node.
     pub here: bool,
     /// Named as the Service's ports; what connections to those reach.
@@ -152,9 +154,17 @@ fn endpoints(slice: &EndpointSlice, node: &str) -> impl Iterator<Item = Endpoint
         // An unset condition means ready (API reference, EndpointConditions).
         let ready = endpoint.conditions.as_ref().and_then(|conditions| conditions.ready) != Some(false);
         let addresses: Vec<Ipv4Addr> = endpoint.addresses.iter().filter_map(|address| address.parse().ok()).collect();
+        let draining = endpoint.conditions.as_ref().is_some_and(|state| state.terminating == Some(true) && state.serving != Some(false));
         let here = endpoint.node_name.as_deref() == Some(node);
         let (hostname, ports) = (endpoint.hostname.clone(), ports.clone());
-        addresses.into_iter().map(move |address| Endpoint { address, hostname: hostname.clone(), ready, here, ports: ports.clone() })
+        addresses.into_iter().map(move |address| Endpoint {
+            address,
+            hostname: hostname.clone(),
+            ready,
+            draining,
+            here,
+            ports: ports.clone(),
+        })
     })
 }
 

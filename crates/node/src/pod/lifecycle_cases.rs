@@ -171,9 +171,12 @@ fn a_start_that_hangs_keeps_no_other_container_of_a_pod_that_is_gone() {
 }
 
 #[test]
-fn a_forced_deletion_leaves_a_moment_unless_the_pod_wants_none() {
+fn every_container_has_two_seconds_after_its_stop_signal() {
     let live = known(&["a"], vec![running("a", 0, 0)]);
-    assert_eq!(words(&deleted(0, 0), &live, 5), ["kill a"]);
+    for grace in [0, 1] {
+        let (pod, mut known) = (deleted(grace, grace), live.clone());
+        assert_eq!([5, 6, 7].map(|now| follow(Some(&pod), &mut known, now).join(" ")), ["term a", "wake 7", "kill a"]);
+    }
     let (kept, mut known) = (deleted(30, 0), live.clone());
     assert_eq!(follow(Some(&kept), &mut known, 5), ["term a"]);
     assert_eq!(follow(Some(&kept), &mut known, 6), ["wake 7"]);
@@ -256,6 +259,15 @@ fn no_probe_ends_a_container_in_its_first_period() {
     for (kind, now, counts) in [(ProbeKind::Startup, 14, false), (ProbeKind::Startup, 15, true), (ProbeKind::Readiness, 10, true)] {
         assert_eq!(super::probe::may_fail(&container, &known.containers["a"].attempts[&0], kind, at(now)), counts, "{kind:?} {now}");
     }
+}
+
+#[test]
+fn the_first_period_of_a_probe_follows_its_initial_delay() {
+    let probe = json!({"tcpSocket": {"port": 1}, "periodSeconds": 5, "initialDelaySeconds": 20});
+    let container: Container = serde_json::from_value(json!({"name": "a", "livenessProbe": probe})).unwrap();
+    let known = known(&["a"], vec![running("a", 0, 0)]);
+    let counts = |now| super::probe::may_fail(&container, &known.containers["a"].attempts[&0], ProbeKind::Liveness, at(now));
+    assert_eq!([20, 25].map(counts), [false, true]);
 }
 
 #[test]

@@ -154,10 +154,10 @@ pub fn next(container: &Container, attempt: &Attempt, kind: ProbeKind, stopping:
 }
 
 /// Whether a failure of a probe that begins now counts. In its first period none ends a container: it has `failureThreshold` periods to
-/// come up, as the documentation of probes says, although it is asked at once.
+/// come up, as the documentation of probes says, although it is asked at once. The periods follow `initialDelaySeconds`.
 pub fn may_fail(container: &Container, attempt: &Attempt, kind: ProbeKind, now: Timestamp) -> bool {
     let (Some(probe), Some(started_at)) = (of(container, kind), attempt.running_since()) else { return true };
-    kind == ProbeKind::Readiness || later(started_at, period(probe)) <= now
+    kind == ProbeKind::Readiness || later(later(started_at, probe.initial_delay_seconds.unwrap_or(0).max(0)), period(probe)) <= now
 }
 
 fn period(probe: &Probe) -> i32 {

@@ -23,8 +23,6 @@ struct Doomed<'a> {
     why: Why,
     /// When SIGKILL is due.
     deadline: Timestamp,
-    /// Its own grace period is 0: SIGKILL at once, no hook (API reference). A forced deletion is not that: it leaves a moment.
-    at_once: bool,
     /// It may be signalled; else it waits for others.
     turn: bool,
     own_grace_seconds: Option<i64>,
@@ -55,7 +53,6 @@ pub fn stop_pod(pod: &Pod, observed: &Observed, now: Timestamp, actions: &mut Ve
             spec,
             why: Why::PodStops,
             deadline: own_deadline.map_or(deadline, |own| own.min(deadline)),
-            at_once: (grace.is_zero() && spec::own_grace_seconds(pod) == 0) || own.is_some_and(|(_, seconds)| seconds == 0),
             turn: !waits_for_others(pod_spec, observed, name),
             own_grace_seconds: None,
         };
@@ -116,7 +113,6 @@ pub fn end_failed(pod: &Pod, observed: &Observed, now: Timestamp, actions: &mut 
             spec: Some(spec),
             why,
             deadline: later(began, SignedDuration::from_secs(grace_seconds)),
-            at_once: grace_seconds == 0,
             turn: true,
             own_grace_seconds: Some(grace_seconds),
         };
@@ -162,7 +158,7 @@ impl Doomed<'_> {
         let late = self.deadline <= now;
         let hook = self.spec.and_then(spec::pre_stop).map(|_| termination.map_or(Hook::Due, |known| known.pre_stop));
         if termination.is_none() {
-            if hook.is_none() && !self.turn && !late && !self.at_once {
+            if hook.is_none() && !self.turn && !late {
                 return actions.push(PodAction::WakeAt(self.deadline));
             }
             actions.push(PodAction::BeginTermination {
@@ -171,9 +167,6 @@ impl Doomed<'_> {
                 own_grace_seconds: self.own_grace_seconds,
                 why: self.why,
             });
-        }
-        if self.at_once {
-            return actions.push(self.kill());
         }
         match hook {
             Some(Hook::Due) if !late => {
@@ -190,9 +183,7 @@ impl Doomed<'_> {
             }
             None => actions.push(PodAction::WakeAt(self.deadline)),
             Some(sent) => {
-                // Whoever had to wait for a hook or for its turn, or had no time at all, gets a moment of its own.
-                let waited = hook.is_some() || self.spec.is_some_and(|spec| spec.restart_policy.as_deref() == Some("Always"));
-                let least = later(sent, SignedDuration::from_secs(if waited || self.deadline <= sent { LEAST_GRACE_SECONDS } else { 0 }));
+                let least = later(sent, SignedDuration::from_secs(LEAST_GRACE_SECONDS));
                 let kill_at = self.deadline.max(least);
                 actions.push(if kill_at <= now { self.kill() } else { PodAction::WakeAt(kill_at) });
             }

@@ -153,9 +153,7 @@ pub fn own_names(pod: &Pod, spec: &PodSpec, domain: &str) -> Result<OwnNames, St
     if let Some(hostname) = given(&spec.hostname_override) {
         return Ok(OwnNames { hostname: hostname.to_owned(), domain: None });
     }
-    // With the node's network a Pod has the node's name too. Upstream's has the machine's, which is mostly the same.
-    let host = if spec.host_network == Some(true) { given(&spec.node_name) } else { given(&spec.hostname) };
-    let hostname = label(host.unwrap_or(name));
+    let hostname = label(given(&spec.hostname).unwrap_or(name));
     let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
     let domain =
         given(&spec.subdomain).filter(|_| spec.host_network != Some(true)).map(|subdomain| format!("{subdomain}.{namespace}.svc.{domain}"));
@@ -253,7 +251,7 @@ mod tests {
     }
 
     #[test]
-    fn own_names_come_from_the_pod_or_from_the_node_whose_network_it_shares() {
+    fn own_names_come_from_the_pod() {
         let long = "a".repeat(70);
         let rows = [
             (json!({}), Ok(("p", None))),
@@ -267,8 +265,6 @@ mod tests {
             ),
             (json!({"setHostnameAsFQDN": true}), Ok(("p", None))),
             (json!({"hostname": "w".repeat(50), "subdomain": "ring", "setHostnameAsFQDN": true}), Err("too long")),
-            (json!({"hostNetwork": true, "nodeName": "node-1"}), Ok(("node-1", None))),
-            (json!({"hostNetwork": true, "nodeName": "node-1", "hostname": "web"}), Ok(("node-1", None))),
             (json!({"hostname": "web", "hostnameOverride": "db.example.com"}), Ok(("db.example.com", None))),
             (json!({"hostname": long}), Ok((&long[..63], None))),
             (json!({"hostname": format!("{}-.{}", "a".repeat(61), "b".repeat(9))}), Ok((&long[..61], None))),

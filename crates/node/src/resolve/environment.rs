@@ -7,12 +7,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use k8s_openapi::api::core::v1::{Container, EnvVarSource, Pod};
+use k8s_openapi::api::core::v1::{Container, EnvVarSource, FileKeySelector, Pod};
 
 use super::ConfigError;
 use super::downward::{self, NodeFacts};
 use super::expand::expand;
-use super::sources::Sources;
+use super::sources::{FileKey, Sources};
 use crate::limits::ARGUMENTS_BYTES;
 use crate::network::links::{self, Link};
 
@@ -58,7 +58,7 @@ pub fn environment(
             if binary || !is_environment_name(&name) {
                 continue;
             }
-            let value = text(key, value)?;
+            let value = text(value);
             known.insert(name.clone(), value.clone());
             own.insert(name.clone());
             list.set(&name, value)?;
@@ -103,13 +103,21 @@ fn referenced(
         // `binaryData` is for files.
         let binary = sources.binary.contains(&(selector.name.clone(), selector.key.clone()));
         let found = whole(&sources.config_maps, "configmap", &selector.name, selector.optional)?.map(|data| data.get(&selector.key));
-        return value(&selector.key, found.map(|value| value.filter(|_| !binary)), selector.optional, || {
+        return value(found.map(|value| value.filter(|_| !binary)), selector.optional, || {
             missing("ConfigMap", &selector.name, &selector.key)
         });
     }
     if let Some(selector) = &from.secret_key_ref {
         let found = whole(&sources.secrets, "secret", &selector.name, selector.optional)?.map(|data| data.get(&selector.key));
-        return value(&selector.key, found, selector.optional, || missing("Secret", &selector.name, &selector.key));
+        return value(found, selector.optional, || missing("Secret", &selector.name, &selector.key));
+    }
+    if let Some(selector) = &from.file_key_ref {
+        let found = sources.file_values.get(&FileKey::from(selector));
+        if found.is_none() && selector.optional != Some(true) {
+            let FileKeySelector { key, path, volume_name, .. } = selector;
+            return Err(ConfigError(format!("couldn't find key {key} in env file {path:?} of volume {volume_name:?}")));
+        }
+        return Ok(found.cloned());
     }
     Err(ConfigError("env[].valueFrom names no source that is supported".into()))
 }
@@ -124,21 +132,21 @@ fn whole<'a>(data: &'a Data, kind: &str, name: &str, optional: Option<bool>) -> 
 
 /// `found`: None when there is no such object, Some(None) when it has no such key.
 fn value(
-    key: &str,
     found: Option<Option<&Vec<u8>>>,
     optional: Option<bool>,
     missing: impl FnOnce() -> ConfigError,
 ) -> Result<Option<String>, ConfigError> {
     match found {
-        Some(Some(value)) => text(key, value).map(Some),
+        Some(Some(value)) => Ok(Some(text(value))),
         Some(None) if optional != Some(true) => Err(missing()),
         _ => Ok(None),
     }
 }
 
-/// With other bytes a password would be another one. The error never has the value.
-fn text(key: &str, value: &[u8]) -> Result<String, ConfigError> {
-    String::from_utf8(value.to_vec()).map_err(|_| ConfigError(format!("key {key} of a Secret is not UTF-8, so it cannot be a variable")))
+/// Invalid UTF-8 becomes U+FFFD, as in the JSON of an OCI runtime spec: a binary key that comes
+/// along with `envFrom` must not keep the container from starting.
+fn text(value: &[u8]) -> String {
+    String::from_utf8_lossy(value).into_owned()
 }
 
 /// Keys of a ConfigMap that cannot be a variable are left out, as the API promises.
@@ -219,6 +227,7 @@ mod tests {
         let cases: Vec<(Value, &str)> = vec![
             (json!({"env": [{"name": "V", "value": "x"}]}), "V=x"),
             (json!({"env": [{"name": "V"}]}), "V="),
+            (json!({"envFrom": [{"secretRef": {"name": "latin"}}]}), "k=p\u{fffd}"),
             (
                 json!({"env": [{"name": "A", "value": "1"}, {"name": "V", "value": "$(A)$(B)"}, {"name": "B", "value": "2"}]}),
                 "A=1 V=1$(B) B=2",
@@ -295,7 +304,10 @@ mod tests {
                 "couldn't find key no in Secret n/sec",
             ),
             (json!({"envFrom": [{"secretRef": {"name": "no"}}]}), "secret \"no\" not found"),
-            (json!({"envFrom": [{"secretRef": {"name": "latin"}}]}), "key k of a Secret is not UTF-8, so it cannot be a variable"),
+            (
+                json!({"env": [{"name": "V", "valueFrom": {"fileKeyRef": {"volumeName": "v", "path": "p", "key": "k"}}}]}),
+                "couldn't find key k in env file \"p\" of volume \"v\"",
+            ),
             (
                 json!({"env": [{"name": "V", "valueFrom": {"fieldRef": {"fieldPath": "spec.x"}}}]}),
                 "fieldRef.fieldPath \"spec.x\" is not supported",

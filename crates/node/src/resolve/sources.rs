@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use k8s_openapi::api::core::v1::{Container, Node, PersistentVolume, PodSpec, Volume};
+use k8s_openapi::api::core::v1::{Container, FileKeySelector, Node, PersistentVolume, PodSpec, Volume};
 
 /// Names of the objects to fetch.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -32,6 +32,20 @@ pub struct WantedToken {
     pub expiration_seconds: Option<i64>,
 }
 
+/// One key of an env file in an `emptyDir` volume.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct FileKey {
+    volume: String,
+    path: String,
+    key: String,
+}
+
+impl From<&FileKeySelector> for FileKey {
+    fn from(selector: &FileKeySelector) -> Self {
+        FileKey { volume: selector.volume_name.clone(), path: selector.path.clone(), key: selector.key.clone() }
+    }
+}
+
 /// Data by object name and key; an object that does not exist is absent.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Sources {
@@ -39,6 +53,8 @@ pub struct Sources {
     /// Keys of ConfigMaps that are `binaryData`: for files, not for variables.
     pub binary: BTreeSet<(String, String)>,
     pub secrets: BTreeMap<String, BTreeMap<String, Vec<u8>>>,
+    /// Values that `fileKeyRef` selects.
+    pub file_values: BTreeMap<FileKey, String>,
     /// By volume and path.
     pub tokens: BTreeMap<(String, String), Vec<u8>>,
     /// The volume that a claim is bound to, by the claim's name, or why there is none for the Pod.

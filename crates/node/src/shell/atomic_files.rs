@@ -21,6 +21,8 @@ const DATA: &str = "..data";
 const FIRST: &str = "..1";
 const NEXT: &str = "..data_tmp";
 const DIRECTORY_MODE: u32 = 0o755;
+// The sticky bit, which no item can have, marks a file that is only a mount point.
+const PLACEHOLDER_BIT: u32 = 0o1000;
 
 /// Makes the directory hold exactly these files. Nothing is touched when it does.
 pub fn write(path: &Path, files: &[File], group: Option<u32>) -> io::Result<()> {
@@ -93,6 +95,11 @@ pub fn written(volumes: &Path) -> BTreeSet<String> {
     entries.filter(|entry| entry.path().join(DATA).exists()).filter_map(|entry| entry.file_name().into_string().ok()).collect()
 }
 
+/// Creates an empty file to mount over. It does not count as a change of the volume's content.
+pub(super) fn create_placeholder(path: &Path) -> io::Result<()> {
+    fs::File::create(path)?.set_permissions(fs::Permissions::from_mode(PLACEHOLDER_BIT | 0o644))
+}
+
 pub(super) fn make_directory(path: &Path, group: Option<u32>) -> io::Result<()> {
     fs::create_dir_all(path)?;
     open_directory(CWD, path, group).map(drop)
@@ -125,7 +132,11 @@ fn count(directory: &Path) -> io::Result<usize> {
     let mut total = 0;
     for entry in fs::read_dir(directory)? {
         let entry = entry?;
-        total += if entry.file_type()?.is_dir() { count(&entry.path())? } else { 1 };
+        total += if entry.file_type()?.is_dir() {
+            count(&entry.path())?
+        } else {
+            usize::from(entry.metadata()?.permissions().mode() & PLACEHOLDER_BIT == 0)
+        };
     }
     Ok(total)
 }

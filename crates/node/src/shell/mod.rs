@@ -11,6 +11,7 @@ pub mod context;
 pub mod deletion;
 pub mod desired;
 pub mod disk;
+mod env_files;
 pub mod events;
 pub(crate) mod follow;
 mod gate;

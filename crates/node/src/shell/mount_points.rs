@@ -13,7 +13,7 @@ use std::path::{Component, Path};
 use nix::fcntl::{OFlag, OpenHow, ResolveFlag, openat2};
 use piecework_runtime::Mount;
 
-use super::atomic_files::make_directory;
+use super::atomic_files::{create_placeholder, make_directory};
 
 /// `files`: where the Pod's volumes from the API are.
 pub fn make(mounts: &[Mount], files: &Path) -> io::Result<()> {
@@ -23,9 +23,10 @@ pub fn make(mounts: &[Mount], files: &Path) -> io::Result<()> {
     for (target, inner) in &by_target {
         let Some((above, outer)) = target.ancestors().skip(1).find_map(|above| by_target.get_key_value(above)) else { continue };
         let Ok(way) = target.strip_prefix(above) else { continue };
-        let from_api = outer.of_pod && outer.source.starts_with(files) && outer.sub_path.is_none();
+        let way = Path::new(outer.sub_path.as_deref().unwrap_or_default()).join(way);
+        let from_api = outer.of_pod && outer.source.starts_with(files);
         if from_api && way.components().all(|part| matches!(part, Component::Normal(_))) {
-            make_place(&outer.source, way, inner)?;
+            make_place(&outer.source, &way, inner)?;
         }
     }
     Ok(())
@@ -37,9 +38,10 @@ fn make_place(volume: &Path, way: &Path, inner: &Mount) -> io::Result<()> {
         place.push(part);
         match fs::symlink_metadata(&place) {
             Ok(found) if found.is_dir() => {}
-            // Behind a link is one version of the volume's files: what were mounted there would go with it.
+            // A directory of the items. As on a kubelet, the mount is lost when they change.
+            Ok(_) if place.is_dir() && fs::canonicalize(&place)?.starts_with(fs::canonicalize(volume)?) => {}
             Ok(_) => break,
-            Err(_) if place == end && is_file(inner) => fs::write(&place, "")?,
+            Err(_) if place == end && is_file(inner) => create_placeholder(&place)?,
             Err(_) => make_directory(&place, None)?,
         }
     }
@@ -96,5 +98,18 @@ mod tests {
         write(&config, "2");
         assert!(config.join("cache/deep").is_dir() && config.join("password").is_file() && config.join("spy").is_dir());
         assert!(!scratch.join("tls").exists() && !files.join("out").exists());
+    }
+
+    #[test]
+    fn a_mount_point_among_the_items_survives_a_refresh_without_changes() {
+        let files = tempfile::tempdir().unwrap();
+        let config = files.path().join("config");
+        let items = [File { path: "conf.d/key".into(), content: "1".into(), mode: 0o644, owner: None }];
+        atomic_files::write(&config, &items, None).unwrap();
+        let outer = Mount { source: config.clone(), target: "/app".into(), of_pod: true, ..Mount::default() };
+        let inner = Mount { target: "/app/conf.d/copy".into(), sub_path: Some("conf.d/key".into()), ..outer.clone() };
+        make(&[outer, inner], files.path()).unwrap();
+        atomic_files::write(&config, &items, None).unwrap();
+        assert!(config.join("conf.d/copy").is_file());
     }
 }

@@ -38,7 +38,13 @@ async fn make(context: &Context, pod: &Pod) -> Result<Option<String>, String> {
         true => disk::work(move || resolver::of_machine(own_network)).await?,
         false => String::new(),
     };
-    let specification = sandbox_spec(pod, names.as_ref(), &host)?;
+    let mut specification = sandbox_spec(pod, names.as_ref(), &host)?;
+    if !own_network {
+        context.network.prepare_host_network().await;
+        // Programs resolve their own host name, and the node's name need not resolve.
+        let hostname = nix::unistd::gethostname().map_err(|error| format!("failed to read the host name: {error}"))?;
+        specification.hostname = hostname.to_string_lossy().into_owned();
+    }
     context.runtime.create_sandbox(&specification).await.map(|status| status.ip).map_err(|error| error.to_string())
 }
 

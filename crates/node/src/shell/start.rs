@@ -15,7 +15,7 @@ use super::pod_volumes::{PodVolumes, is_quick};
 use super::spare_volumes::TokenVolume;
 use super::turns::Making;
 use super::withdrawal::Withdrawal;
-use super::{disk, events, follow, sources};
+use super::{disk, env_files, events, follow, sources};
 use crate::limits::LOGS_OF_EARLIER_RUNS;
 use crate::pod::attempt::AttemptState;
 use crate::pod::observed::{FAILED_MOUNT, Observation, SANDBOX_CHANGED, WITHDRAWN};
@@ -130,8 +130,9 @@ async fn try_start(
         .map_err(|error| create(error.to_string()))?
         .ok_or_else(|| create(format!("image {reference:?} was removed before the container started")))?;
     let wanted = Wanted { has_no_tokens_yet: volumes.is_blank(), ..wanted(pod_spec, container) };
-    let sources = sources::fetch(context, pod, &wanted).await.map_err(|error| config(plain(&error)))?;
+    let mut sources = sources::fetch(context, pod, &wanted).await.map_err(|error| config(plain(&error)))?;
     let uid = pod.metadata.uid.as_deref().unwrap_or_default();
+    sources.file_values = env_files::read_values(container, context.paths.volumes(uid)).await.map_err(config)?;
     let host_network = pod_spec.host_network == Some(true);
     let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
     let links = context.network.links(namespace, host_network, pod_spec.enable_service_links != Some(false)).await.map_err(config)?;

@@ -99,9 +99,6 @@ pub fn container(
     };
     let mut mounts = extra;
     for (mount, source) in spec.mounts.iter().zip(sources) {
-        if mount.recursive_read_only {
-            return Err(Error::Unsupported("recursiveReadOnly is not supported with a CRI runtime".into()));
-        }
         mounts.push(wire::Mount {
             container_path: mount.target.clone(),
             host_path: path(source)?,
@@ -252,11 +249,6 @@ mod tests {
         let named_group = super::security(&sandbox_spec, &named_group).unwrap();
         assert!(named_group.run_as_username == "app" && named_group.run_as_group.is_none());
         // What the interface cannot say is refused by name.
-        let mut recursive = spec;
-        recursive.mounts[0].recursive_read_only = true;
-        assert!(
-            container("r", &sandbox_spec, &recursive, &["/v".into()], Vec::new()).unwrap_err().to_string().contains("recursiveReadOnly")
-        );
         let config = sandbox("r", &sandbox_spec, "/piecework/r/u").unwrap();
         let again: SandboxSpec = serde_json::from_str(&config.annotations[SPECIFICATION]).unwrap();
         assert_eq!(again.name, "p");

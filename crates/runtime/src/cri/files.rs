@@ -30,6 +30,21 @@ fn last_bytes(path: &Path) -> io::Result<Vec<u8>> {
     Ok(text)
 }
 
+/// containerd 1.x makes only the top mount read-only, which satisfies `recursiveReadOnly` unless
+/// the source has submounts. A `subPath` is bound without them.
+fn check_recursive_read_only(volume: &crate::Mount) -> Result<(), Error> {
+    if !volume.recursive_read_only {
+        return Ok(());
+    }
+    let step = || format!("list the mounts below {}", volume.source.display());
+    let source = fs::canonicalize(&volume.source).context(step)?;
+    let mut mount_points = crate::mounts::current().context(step)?.into_iter().map(|mount| mount.mount_point);
+    match mount_points.find(|point| point.starts_with(&source) && *point != source) {
+        Some(point) => Err(Error::Unsupported(format!("recursiveReadOnly: a CRI runtime would leave {} writable", point.display()))),
+        None => Ok(()),
+    }
+}
+
 /// The directory of one sandbox.
 pub struct Files(pub PathBuf);
 
@@ -75,7 +90,7 @@ impl Files {
     /// Where each mount's source is, parts of volumes bound to a place of their own. Blocks.
     pub fn sources(&self, spec: &ContainerSpec) -> Result<Vec<PathBuf>, Error> {
         let part = |(index, mounted): (usize, &crate::Mount)| match &mounted.sub_path {
-            None => Ok(mounted.source.clone()),
+            None => check_recursive_read_only(mounted).map(|()| mounted.source.clone()),
             Some(below) => {
                 let place = self.0.join(PARTS).join(format!("{}-{index}", spec.id));
                 self.bind(&mounted.source, below, &place).context(|| format!("mount subPath {below:?} at {}", mounted.target))?;
@@ -154,5 +169,16 @@ mod tests {
         io::Write::write_all(&mut file, b"last words").unwrap();
         let text = files.termination_message("c");
         assert!(text.len() == 4096 && text.ends_with("last words"));
+    }
+
+    #[test]
+    fn recursive_read_only_is_rejected_only_with_submounts() {
+        let directory = tempfile::tempdir().unwrap();
+        let resolve = |source: &Path| {
+            let volume = crate::Mount { source: source.into(), recursive_read_only: true, ..crate::Mount::default() };
+            Files(directory.path().into()).sources(&ContainerSpec { mounts: vec![volume], ..ContainerSpec::default() })
+        };
+        assert!(resolve(directory.path()).is_ok());
+        assert!(resolve(Path::new("/")).unwrap_err().to_string().contains("recursiveReadOnly"));
     }
 }

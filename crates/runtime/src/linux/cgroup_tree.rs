@@ -92,6 +92,19 @@ pub fn create_parent(layout: &Layout, path: &str) -> Result<(), Error> {
     Ok(())
 }
 
+/// Gives the v2 cgroup `path` the controllers that only nested container engines and kubelets
+/// need. Controllers that the host lacks or has not delegated are skipped.
+pub fn enable_optional_controllers(layout: &Layout, path: &str) {
+    let Layout::V2 { root } = layout else { return };
+    let mut parent = root.clone();
+    for name in Path::new(path.trim_start_matches('/')) {
+        for controller in ["+cpuset", "+io", "+hugetlb"] {
+            let _ = fs::write(parent.join(cgroup_unified::CONTROLLERS), controller);
+        }
+        parent.push(name);
+    }
+}
+
 /// A service manager has itself told when a cgroup of its v1 tree is empty, by a program that the kernel starts each time.
 pub fn end_quietly(layout: &Layout, path: &str) {
     let Layout::V1 { .. } = layout else { return };

@@ -83,7 +83,7 @@ pub struct Granted {
 /// `restricts_devices`: access to device nodes is decided by the container's cgroup. Where it is not, a node that can be made could be
 /// opened.
 pub fn granted(security: &Security, restricts_devices: bool) -> Result<Granted, Error> {
-    let mut names = of(security)?;
+    let mut names = of(security);
     if !restricts_devices && !security.privileged && names.contains("MKNOD") {
         let asked = |name: &String| ["MKNOD", "CAP_MKNOD"].contains(&name.to_uppercase().as_str());
         if security.add_capabilities.iter().any(asked) {
@@ -168,9 +168,9 @@ pub fn set(mask: u64, dormant: u64) -> Result<(), String> {
 }
 
 /// Names without `CAP_`. In containerd's order: `ALL` is added, `ALL` is dropped, names are added, names are dropped.
-pub fn of(security: &Security) -> Result<BTreeSet<&'static str>, Error> {
+pub fn of(security: &Security) -> BTreeSet<&'static str> {
     if security.privileged {
-        return Ok(ALL.iter().copied().collect());
+        return ALL.iter().copied().collect();
     }
     let plain = |given: &String| given.to_uppercase().trim_start_matches("CAP_").to_owned();
     let [mut add, drop] =
@@ -180,12 +180,10 @@ pub fn of(security: &Security) -> Result<BTreeSet<&'static str>, Error> {
         (true, false) => ALL.iter().copied().collect(),
         (false, false) => DEFAULT.iter().copied().collect(),
     };
-    for name in &add {
-        set.insert(ALL.iter().find(|known| *known == name).ok_or_else(|| Error::Failed(format!("unknown capability {name:?}")))?);
-    }
-    // One that is not known is not had.
+    // Unknown names are ignored, as with containerd.
+    set.extend(ALL.iter().copied().filter(|name| add.contains(*name)));
     set.retain(|name| !drop.contains(*name));
-    Ok(set)
+    set
 }
 
 #[cfg(test)]
@@ -198,21 +196,21 @@ mod tests {
         let words = |text: &str| text.split_whitespace().map(str::to_owned).collect::<Vec<_>>();
         // The default mask is the one every Docker container shows.
         let rows = [
-            ("", "", Some(0xa804_25fb)),
-            ("NET_ADMIN", "", Some(0xa804_25fb | 1 << 12)),
-            ("cap_net_admin", "CAP_CHOWN", Some((0xa804_25fb | 1 << 12) & !1)),
-            ("", "ALL", Some(0)),
-            ("KILL", "ALL", Some(1 << 5)),
-            ("ALL", "", Some((1 << 41) - 1)),
-            ("ALL", "SYS_ADMIN", Some(((1 << 41) - 1) & !(1 << 21))),
-            ("SYS_NONSENSE", "", None),
-            ("", "NONSENSE", Some(0xa804_25fb)),
-            ("ALL", "ALL", Some(0)),
-            ("NET_RAW KILL", "ALL NET_RAW", Some(1 << 5)),
+            ("", "", 0xa804_25fb),
+            ("NET_ADMIN", "", 0xa804_25fb | 1 << 12),
+            ("cap_net_admin", "CAP_CHOWN", (0xa804_25fb | 1 << 12) & !1),
+            ("", "ALL", 0),
+            ("KILL", "ALL", 1 << 5),
+            ("ALL", "", (1 << 41) - 1),
+            ("ALL", "SYS_ADMIN", ((1 << 41) - 1) & !(1 << 21)),
+            ("SYS_NONSENSE", "", 0xa804_25fb),
+            ("", "NONSENSE", 0xa804_25fb),
+            ("ALL", "ALL", 0),
+            ("NET_RAW KILL", "ALL NET_RAW", 1 << 5),
         ];
         for (add, drop, expected) in rows {
             let security = Security { add_capabilities: words(add), drop_capabilities: words(drop), ..Security::default() };
-            assert_eq!(of(&security).ok().map(|set| mask(&set)), expected, "+{add} -{drop}");
+            assert_eq!(mask(&of(&security)), expected, "+{add} -{drop}");
         }
     }
 }

@@ -199,6 +199,9 @@ fn start(directory: &Path, intent: &Intent, layout: &'static Layout) -> Result<S
     } else {
         cgroup_tree::create_for(layout, &intent.cgroup, |_| true)?;
         cgroup_tree::end_quietly(layout, &intent.cgroup);
+        if privileged {
+            cgroup_tree::enable_optional_controllers(layout, &intent.cgroup);
+        }
         !privileged && cgroup_tree::restrict_devices(layout, &intent.cgroup)?
     };
     let program = program(spec, &sandbox.hostname, restricts_devices)?;

@@ -16,7 +16,7 @@ use crate::{
     Error, Mount, Propagation,
     error::Context as _,
     linux::{
-        cgroup::{Layout, V1_SEEN},
+        cgroup::{Layout, V1_CONTROLLERS, V1_SEEN},
         records::{EtcFile, Intent},
         shared_etc,
     },
@@ -117,10 +117,12 @@ pub fn cgroups(intent: &Intent, layout: &Layout) -> Result<Vec<Tree>, Error> {
         let tree = kernel::private_tree(&directory).context(|| format!("show the cgroup {}", directory.display()))?;
         Ok(Tree { tree, target, directory: true })
     };
+    // Nested container engines do not start without `devices`, `freezer` and `blkio`.
+    let visible = if intent.spec.security.privileged { V1_CONTROLLERS } else { V1_SEEN };
     match layout {
         Layout::Absent => Ok(Vec::new()),
         Layout::V2 { root } => Ok(vec![open(root.join(intent.cgroup.trim_start_matches('/')), String::new())?]),
-        Layout::V1 { .. } => V1_SEEN
+        Layout::V1 { .. } => visible
             .iter()
             .filter_map(|controller| {
                 Some(open(layout.directory(controller, intent.cgroup_for(layout, controller))?, (*controller).to_owned()))

@@ -6,6 +6,7 @@
 //! Never: makes anything but routes before the first sandbox needs it; leaves anything after the last is gone and `remove` was called.
 
 mod bridge;
+mod docker_firewall;
 mod link;
 mod netlink;
 mod nft;
@@ -232,6 +233,12 @@ impl Network {
                 result => result?,
             }
         }
+        if before.as_ref().is_none_or(|before| before.pod_networks != wanted.pod_networks) {
+            docker_firewall::allow(&name, &wanted.pod_networks);
+        }
+        if let Some(Err(error)) = before.map(|before| netlink::conntrack::delete_stale_flows(&before, wanted)) {
+            tracing::warn!(%error, "failed to delete conntrack entries; UDP clients may keep sending to removed endpoints");
+        }
         *applied = Applied { bridge: Some(bridge), forwarding: wanted.clone() };
         Ok(())
     }
@@ -250,6 +257,8 @@ impl Network {
         }
         let Some(subnet) = subnet.filter(|_| bridge.is_some() && applied.bridge.is_some()) else { return Ok(()) };
         let (table, name) = (self.directories.nft_table(), self.directories.bridge());
+        // Docker may have started since the last check.
+        docker_firewall::allow(&name, &applied.forwarding.pod_networks);
         // A new bridge may have brought rules without Services.
         if applied.bridge != bridge || !nft::has_chain(&table, rules::LAST_CHAIN)? {
             tracing::warn!("the rules of the Pod network are gone, as after the restart of a firewall; they are made anew");
@@ -310,6 +319,7 @@ impl Network {
         let mut netlink = Netlink::open().context(|| format!("remove bridge {name}"))?;
         if netlink.index(&name).context(|| format!("look for bridge {name}"))?.is_some() {
             nft::remove(&self.directories.nft_table())?;
+            docker_firewall::remove(&name);
             netlink.delete(&name).context(|| format!("remove bridge {name}"))?;
         }
         state.bridge = None;

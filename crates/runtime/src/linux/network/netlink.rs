@@ -4,6 +4,8 @@
 //! In: interface names, addresses. Out: requests acknowledged by the kernel.
 //! Never: keeps state; a socket belongs to the namespace that it was opened in.
 
+pub mod conntrack;
+
 use std::{
     io,
     net::Ipv4Addr,

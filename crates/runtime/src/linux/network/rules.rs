@@ -48,6 +48,7 @@ pub fn install(place: Place<'_>, forwarding: &Forwarding) -> String {
          add map ip {table} host_ports_at {{ type ipv4_addr . inet_proto . inet_service : ipv4_addr . inet_service; }}\n\
          add map ip {table} node_ports {{ type inet_proto . inet_service : verdict; }}\n\
          add map ip {table} from_outside {{ type inet_proto . inet_service : verdict; }}\n\
+         add set ip {table} from_host {{ type ipv4_addr . inet_proto . inet_service; }}\n\
          add set ip {table} unanswered {{ type inet_proto . inet_service; }}\n\
          add set ip {table} behind_node_ports {{ type ipv4_addr; }}\n\
          add set ip {table} itself {{ type ipv4_addr . ipv4_addr; }}\n\
@@ -63,6 +64,7 @@ pub fn install(place: Place<'_>, forwarding: &Forwarding) -> String {
          add rule ip {table} prerouting fib daddr type local jump to_host\n\
          add chain ip {table} output {{ type nat hook output priority -100; policy accept; }}\n\
          add rule ip {table} output ip daddr {gateway} ip daddr . meta l4proto . th dport vmap @services\n\
+         add rule ip {table} output ip daddr . meta l4proto . th dport @from_host ip daddr . meta l4proto . th dport vmap @services\n\
          add rule ip {table} output fib daddr type local jump to_host\n\
          add chain ip {table} postrouting {{ type nat hook postrouting priority 100; policy accept; }}\n\
          add rule ip {table} postrouting oifname != \"lo\" ip saddr . ip daddr @itself masquerade\n\
@@ -70,6 +72,8 @@ pub fn install(place: Place<'_>, forwarding: &Forwarding) -> String {
          add rule ip {table} postrouting ip saddr {network} oifname != \"{bridge}\" masquerade\n\
          add rule ip {table} postrouting ip saddr != {network} oifname != {{ \"lo\", \"{bridge}\" }} ct status dnat ip daddr @behind_node_ports masquerade\n\
          add chain ip {table} refused {{ type filter hook prerouting priority -90; policy accept; }}\n\
+         add chain ip {table} no_endpoints {{ type filter hook output priority -90; policy accept; }}\n\
+         add rule ip {table} no_endpoints ip daddr . meta l4proto . th dport @from_host reject\n\
          add chain ip {table} unanswered {{ type filter hook prerouting priority -90; policy accept; }}\n\
          add rule ip {table} unanswered iifname != \"{bridge}\" ct state new fib saddr type != local fib daddr type local meta l4proto . th dport @unanswered drop\n\
          add chain ip {table} segments {{ type filter hook forward priority 0; policy accept; }}\n\
@@ -108,6 +112,9 @@ pub fn update(place: Place<'_>, old: &Forwarding, new: &Forwarding) -> String {
     script.replace_elements("unanswered", &unanswered(old), &unanswered(new), |(protocol, port)| format!("{} . {port}", protocol.name()));
     script.replace_elements("behind_node_ports", &behind_node_ports(old), &behind_node_ports(new), ToString::to_string);
     script.replace_elements("itself", &endpoints(old), &endpoints(new), |address| format!("{address} . {address}"));
+    script.replace_elements("from_host", &old.from_host, &new.from_host, |service| {
+        format!("{} . {} . {}", service.address, service.protocol.name(), service.port)
+    });
     script.replace_elements("pod_networks", &old.pod_networks, &new.pod_networks, ToString::to_string);
     script.replace_host_ports(&old.host_ports, &new.host_ports);
     script.text

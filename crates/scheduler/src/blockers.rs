@@ -1,0 +1,87 @@
+//! Finds the Pods that keep a Pod off a node through anti-affinity, a topology spread constraint
+//! or a ReadWriteOncePod claim, so that preemption can evict them.
+//!
+//! As in kube-scheduler, only lower-priority Pods on the node itself are considered.
+
+use crate::{
+    claims::{self, Claims},
+    filter::{self, Room},
+    pod_affinity::{self, Namespaces, Neighbours},
+    preemption::{contains, priority, rank},
+    spread::{self, Spread},
+};
+use k8s_openapi::api::core::v1::Pod;
+use std::{collections::BTreeMap, sync::Arc};
+
+/// Returns a minimal set of Pods whose eviction lets `pod` satisfy all inter-Pod constraints on
+/// `node`, sparing the most important ones. `None` if no such set exists.
+pub fn find<'a>(
+    pod: &'a Pod,
+    node: &Room<'a>,
+    nodes: &BTreeMap<&'a str, Room<'a>>,
+    namespaces: &Namespaces,
+    claims: &Claims,
+) -> Option<Vec<&'a Arc<Pod>>> {
+    let shares_claim = |other: &Pod| claims::names(pod).any(|name| claims::names(other).any(|used| used == name));
+    let may_block = |other: &Pod| pod_affinity::conflicts(pod, other, namespaces) || spread::competes(pod, other) || shares_claim(other);
+    let mut candidates: Vec<_> = node.placed.iter().copied().filter(|other| priority(other) < priority(pod) && may_block(other)).collect();
+    if candidates.is_empty() {
+        return None;
+    }
+    candidates.sort_by(|one, other| rank(one).cmp(&rank(other)));
+    let (name, mut trial) = (filter::name(node.node), nodes.clone());
+    let mut fits_without = |evicted: &[&'a Arc<Pod>]| {
+        let mut reduced = node.clone();
+        reduced.placed.retain(|other| !contains(evicted, other));
+        reduced.repelling.retain(|other| !contains(evicted, other));
+        trial.insert(name, reduced);
+        !claims.is_taken(pod, &trial)
+            && Spread::of(pod, &trial).refusal(node).is_none()
+            && Neighbours::of(pod, &trial, namespaces).refusal(node).is_none()
+    };
+    if !fits_without(&candidates) {
+        return None;
+    }
+    let mut blockers = Vec::new();
+    for (index, candidate) in candidates.iter().enumerate() {
+        if !fits_without(&[&blockers[..], &candidates[index + 1..]].concat()) {
+            blockers.push(*candidate);
+        }
+    }
+    Some(blockers)
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::tests::{node, pod, schedule, told};
+    use serde_json::{Value, json};
+
+    /// Schedules a Pod of priority 5 beside Pods of the given priorities, which all match `app: a`.
+    fn decide(mut incoming: Value, existing: &Value, priorities: &[i32]) -> String {
+        let create = |name: &str, spec: Value| pod(name, "1", "1", json!({"metadata": {"labels": {"app": "a"}}, "spec": spec}));
+        let mut placed = vec![pod("bystander", "1", "1", json!({"spec": {"nodeName": "n"}}))];
+        for priority in priorities {
+            let mut spec = existing.clone();
+            (spec["nodeName"], spec["priority"]) = (json!("n"), json!(priority));
+            placed.push(create(&format!("p{priority}"), spec));
+        }
+        incoming["priority"] = json!(5);
+        told(&schedule(&[node("n", "9", "9", 9, Value::Null)], &placed, &[create("new", incoming)], &[])).remove(0)
+    }
+
+    #[test]
+    fn anti_affinity_preempts_in_both_directions() {
+        let term = json!({"topologyKey": "kubernetes.io/hostname", "labelSelector": {"matchLabels": {"app": "a"}}});
+        let alone = json!({"affinity": {"podAntiAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": [term]}}});
+        assert_eq!(decide(alone.clone(), &json!({}), &[1, 2]), "new on n without p2,p1");
+        assert_eq!(decide(json!({}), &alone, &[1]), "new on n without p1");
+        assert!(decide(alone, &json!({}), &[1, 5]).starts_with("0/1 nodes"));
+    }
+
+    #[test]
+    fn a_spread_constraint_preempts_only_the_excess() {
+        let constraint = json!({"topologyKey": "kubernetes.io/hostname", "labelSelector": {"matchLabels": {"app": "a"}},
+            "maxSkew": 2, "minDomains": 2, "whenUnsatisfiable": "DoNotSchedule"});
+        assert_eq!(decide(json!({"topologySpreadConstraints": [constraint]}), &json!({}), &[1, 2, 3]), "new on n without p2,p1");
+    }
+}
