@@ -15,6 +15,8 @@ pub const CHECKS: &[(&str, Check)] = &[
     ("compat env files", env_files),
     ("compat nested mounts", |k| complete(k, "nested-mounts")),
     ("compat privileged cgroups", |k| complete(k, "privileged-cgroups")),
+    ("compat restart all", |k| complete(k, "restart-all")),
+    ("compat new image", new_image),
     ("compat host network", |_| on_isolated_host(host_network)),
 ];
 
@@ -42,6 +44,13 @@ fn env_files(k: &Kubectl) {
     let errors = text(&k.with_manifest(&["create", "-f", "-"], &invalid));
     assert!(errors.contains("must name an emptyDir volume") && errors.contains("must not contain '..'"), "{errors}");
     complete(k, "env-file");
+}
+
+fn new_image(k: &Kubectl) {
+    k.apply(&read_case("new-image"));
+    k.wait("jsonpath={.status.ready}=1", "job/new-image");
+    k.ok(&["set", "image", "pods", "--all", "main=docker.io/library/busybox"]);
+    k.wait("condition=complete", "job/new-image");
 }
 
 fn run_shell(script: &str) -> String {

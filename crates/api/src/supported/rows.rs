@@ -64,7 +64,7 @@ pub const POD: &[Refusal] = &[
     // Containers.
     row("containers[].lifecycle.postStart.tcpSocket", Present, HOOK_TCP),
     row("containers[].volumeDevices", Set, "does not attach block devices"),
-    row("containers[].restartPolicyRules[].action", Other(&["Restart"]), "restarts the container that ended, not the whole Pod"),
+    row("containers[].restartPolicyRules[].action", Other(&["Restart", "RestartAllContainers"]), "knows no other action"),
     row("containers[].resources.limits", ResourcesOther(&["cpu", "memory", "ephemeral-storage"]), "does not limit this resource yet"),
     row("containers[].resources.requests", ResourcesOther(&["cpu", "memory", "ephemeral-storage"]), "does not know this resource"),
     row("containers[].resources.claims", Set, "does not allocate devices"),

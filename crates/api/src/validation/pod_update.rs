@@ -135,6 +135,10 @@ fn gates(new: &Value, old: &Value, errors: &mut Vec<FieldError>) {
 
 /// Whether a container is run again after this exit code: its rules decide, then its own policy, then the Pod's.
 fn comes_back(pod_spec: &Value, name: &str, code: i64) -> bool {
+    let all = list(pod_spec, "initContainers").iter().chain(list(pod_spec, "containers"));
+    if all.flat_map(|container| list(container, "restartPolicyRules")).any(|rule| rule["action"] == "RestartAllContainers") {
+        return true;
+    }
     let container = list(pod_spec, "containers").iter().find(|container| container["name"] == name).unwrap_or(&Value::Null);
     let matches = |rule: &&Value| {
         let codes = &rule["exitCodes"];

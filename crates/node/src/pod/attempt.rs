@@ -9,6 +9,7 @@ use k8s_openapi::api::core::v1::Container as ContainerSpec;
 use piecework_runtime::{ContainerState, Exit};
 use serde::{Deserialize, Serialize};
 
+use super::forced_restart::ForcedRestart;
 use super::probe::{self, ProbeKind, ProbeRecord};
 use super::spec;
 
@@ -19,6 +20,7 @@ pub struct Attempt {
     pub image: String,
     pub image_id: String,
     pub state: AttemptState,
+    pub forced_restart: Option<ForcedRestart>,
     /// Means nothing for a container without that hook.
     pub post_start: Hook,
     pub probes: BTreeMap<ProbeKind, ProbeRecord>,
@@ -97,6 +99,7 @@ impl Attempt {
             image: String::new(),
             image_id: String::new(),
             state: AttemptState::Starting,
+            forced_restart: None,
             post_start: Hook::Due,
             probes: BTreeMap::new(),
             termination: None,

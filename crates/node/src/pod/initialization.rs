@@ -5,6 +5,7 @@
 
 use k8s_openapi::api::core::v1::{Container, PodSpec};
 
+use super::forced_restart::ForcedRestart;
 use super::observed::Observed;
 use super::outcome::{self, Next};
 use super::spec::{self, Policy, Role};
@@ -22,7 +23,10 @@ pub fn is_over(pod_spec: &PodSpec, observed: &Observed) -> bool {
 
 /// How many init containers, from the first, have done their part.
 pub fn passed(pod_spec: &PodSpec, observed: &Observed) -> usize {
-    let made = |container: &Container| observed.containers.get(&container.name).is_some_and(|known| !known.attempts.is_empty());
+    let made = |container: &Container| {
+        let newest = observed.containers.get(&container.name).and_then(|known| known.attempts.last_key_value());
+        newest.is_some_and(|(_, attempt)| attempt.forced_restart != Some(ForcedRestart::AllContainers))
+    };
     let init = spec::init_containers(pod_spec);
     if pod_spec.containers.iter().any(made) {
         return init.len();

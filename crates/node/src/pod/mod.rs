@@ -6,6 +6,7 @@
 pub mod attempt;
 pub mod condition;
 pub mod container_status;
+pub mod forced_restart;
 pub mod initialization;
 pub mod join;
 pub mod observed;

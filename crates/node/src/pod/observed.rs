@@ -9,6 +9,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use jiff::Timestamp;
 
 use super::attempt::{Attempt, AttemptState, Hook, Termination};
+use super::forced_restart::ForcedRestart;
 use super::probe::{Answer, ProbeKind, Thresholds};
 use crate::limits::ATTEMPTS_REMEMBERED;
 
@@ -172,6 +173,11 @@ pub enum Observation {
     ImageChanged {
         container: String,
     },
+    /// The newest attempt is to be followed by another one.
+    RestartForced {
+        container: String,
+        cause: ForcedRestart,
+    },
     ImageFailed {
         container: String,
         reason: ImageFailure,
@@ -314,6 +320,12 @@ impl Observed {
                         Image::Pulling { .. } => Image::Pulling { failures: 0, stale: true },
                         _ => Image::Unknown,
                     };
+                }
+            }
+            Observation::RestartForced { container, cause } => {
+                let newest = self.containers.get_mut(&container).and_then(|known| known.attempts.values_mut().next_back());
+                if let Some(attempt) = newest.filter(|attempt| attempt.is_live() || cause == ForcedRestart::AllContainers) {
+                    attempt.forced_restart = attempt.forced_restart.max(Some(cause));
                 }
             }
             Observation::ImageFailed { container, reason, message, at } => {

@@ -171,7 +171,7 @@ pub fn next(policy: Policy<'_>, container: Option<&Container>) -> Next {
             } else {
                 policy.restarts(exit.exit_code)
             };
-            if !again {
+            if !again && attempt.forced_restart.is_none() {
                 return Next::Ended(exit.clone());
             }
             let delay_seconds = restart_delay(container);

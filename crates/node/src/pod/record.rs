@@ -8,6 +8,7 @@ use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use super::attempt::{Hook, Termination};
+use super::forced_restart::ForcedRestart;
 use super::observed::{Evicted, Observed, Volumes};
 
 /// Of one Pod; empty for most.
@@ -35,6 +36,8 @@ struct AttemptRecord {
     post_start: Hook,
     #[serde(default)]
     termination: Option<Termination>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    forced_restart: Option<ForcedRestart>,
 }
 
 impl Record {
@@ -50,8 +53,12 @@ impl Record {
         };
         for (name, container) in &observed.containers {
             for (number, attempt) in &container.attempts {
-                if attempt.post_start.is_over() || attempt.termination.is_some() {
-                    let known = AttemptRecord { post_start: attempt.post_start, termination: attempt.termination.clone() };
+                if attempt.post_start.is_over() || attempt.termination.is_some() || attempt.forced_restart.is_some() {
+                    let known = AttemptRecord {
+                        post_start: attempt.post_start,
+                        termination: attempt.termination.clone(),
+                        forced_restart: attempt.forced_restart,
+                    };
                     record.attempts.entry(name.clone()).or_default().insert(*number, known);
                 }
             }
@@ -74,6 +81,7 @@ impl Record {
             let Some(container) = observed.containers.get_mut(name) else { continue };
             for (number, known) in attempts {
                 let Some(attempt) = container.attempts.get_mut(number) else { continue };
+                attempt.forced_restart = known.forced_restart;
                 attempt.post_start = over(known.post_start);
                 attempt.termination = known.termination.clone().map(|known| Termination { pre_stop: over(known.pre_stop), ..known });
             }

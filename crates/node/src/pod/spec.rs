@@ -72,20 +72,23 @@ impl<'a> Policy<'a> {
         Policy { policy, completes: role == Role::Init, rules }
     }
 
-    /// Is it run again after this exit code? The first rule that matches decides.
+    /// Is it run again after this exit code? Every rule action restarts it.
     pub fn restarts(self, exit_code: i32) -> bool {
         if self.completes && exit_code == 0 {
             return false;
         }
-        match self.rules.iter().find(|rule| matches(rule, exit_code)) {
-            Some(rule) => rule.action == "Restart",
-            None => self.policy.restarts(exit_code),
-        }
+        self.rules.iter().any(|rule| matches(rule, exit_code)) || self.policy.restarts(exit_code)
+    }
+
+    /// Whether this exit code restarts all containers of the Pod. The first matching rule decides.
+    pub fn restarts_all(self, exit_code: i32) -> bool {
+        let rule = self.rules.iter().find(|rule| matches(rule, exit_code));
+        self.restarts(exit_code) && rule.is_some_and(|rule| rule.action == "RestartAllContainers")
     }
 
     /// Can there be a second run at all?
     pub fn ever_restarts(self) -> bool {
-        self.policy != RestartPolicy::Never || self.rules.iter().any(|rule| rule.action == "Restart")
+        self.policy != RestartPolicy::Never || !self.rules.is_empty()
     }
 
     /// Is it run again after the agent ended it because a probe failed? Then the code says nothing.

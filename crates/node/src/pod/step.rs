@@ -11,7 +11,7 @@ use super::observed::{Container, Image, ImageFailure, Observed, Sandbox, Volumes
 use super::outcome::{self, Next, Stop};
 use super::probe::{self, ProbeKind};
 use super::spec::{self, Policy, Role};
-use super::{initialization, patch, status, termination};
+use super::{forced_restart, initialization, patch, status, termination};
 use crate::limits::{
     BACKOFF_BASE_SECONDS, BACKOFF_CAP_SECONDS, MISSING_RETRY_SECONDS, SANDBOX_BACKOFF_BASE_SECONDS, SANDBOX_BACKOFF_CAP_SECONDS,
 };
@@ -29,6 +29,8 @@ pub enum PodAction {
         container: String,
         attempt: u32,
     },
+    /// Mark every container for a restart, beginning with the init containers.
+    RestartAll,
     RunPostStart {
         container: String,
         attempt: u32,
@@ -89,6 +91,7 @@ pub enum Why {
     PostStartFailed,
     StartupFailed,
     LivenessFailed,
+    ImageChanged,
 }
 
 /// The next actions for a Pod. `desired` None: the object is gone from the API, whatever the agent had planned.
@@ -130,7 +133,9 @@ fn look(desired: Option<&Pod>, observed: &Observed, now: Timestamp, silent: bool
             }
         }
         None => {
-            progress(pod_spec, observed, now, written, &mut actions);
+            if !forced_restart::restart_all(pod_spec, observed, &mut actions) {
+                progress(pod_spec, observed, now, written, &mut actions);
+            }
             hooks(pod_spec, observed, &mut actions);
             termination::end_failed(pod, observed, now, &mut actions);
             probes(pod_spec, observed, now, false, &mut actions);

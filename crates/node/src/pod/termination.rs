@@ -7,6 +7,7 @@ use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::{Container as ContainerSpec, Pod, PodSpec};
 
 use super::attempt::{Attempt, Hook};
+use super::forced_restart::ForcedRestart;
 use super::observed::{Observed, Volumes};
 use super::probe::{self, ProbeKind};
 use super::spec::{self, Role};
@@ -125,6 +126,9 @@ fn failure(pod: &Pod, container: &ContainerSpec, attempt: &Attempt) -> Option<(W
     let begun = attempt.termination.as_ref().and_then(|termination| termination.own_grace_seconds);
     if spec::post_start(container).is_some() && attempt.post_start == Hook::Failed {
         return Some((Why::PostStartFailed, begun.unwrap_or_else(|| spec::own_grace_seconds(pod))));
+    }
+    if attempt.forced_restart == Some(ForcedRestart::ImageChanged) {
+        return Some((Why::ImageChanged, begun.unwrap_or_else(|| spec::own_grace_seconds(pod))));
     }
     for (kind, why) in [(ProbeKind::Startup, Why::StartupFailed), (ProbeKind::Liveness, Why::LivenessFailed)] {
         let Some(probe) = probe::of(container, kind) else { continue };

@@ -48,6 +48,7 @@ fn killing_message(pod: &Pod, container: &str, why: Why) -> String {
     let probe = match why {
         Why::PodStops => return format!("Stopping container {container}"),
         Why::PostStartFailed => return "FailedPostStartHook".to_owned(),
+        Why::ImageChanged => return format!("Container {container} definition changed, will be restarted"),
         Why::StartupFailed => "startup",
         Why::LivenessFailed => "liveness",
     };

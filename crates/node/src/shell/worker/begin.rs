@@ -20,6 +20,7 @@ use super::Worker;
 use super::take::{Done, Write};
 use crate::limits::END_SHOWN_PATIENCE;
 use crate::pod::attempt::{AttemptState, Hook};
+use crate::pod::forced_restart::ForcedRestart;
 use crate::pod::observed::{Observation, Sandbox, Volumes};
 use crate::pod::outcome::{self, Stop};
 use crate::pod::probe::{Answer, may_fail};
@@ -110,6 +111,12 @@ impl Worker {
                     }
                 }
                 self.observed.apply(Observation::StopBegan { at: now });
+            }
+            (PodAction::RestartAll, pod) => {
+                for container in pod.iter().filter_map(|pod| pod.spec.as_ref()).flat_map(spec::all_containers) {
+                    let forced = Observation::RestartForced { container: container.name.clone(), cause: ForcedRestart::AllContainers };
+                    self.at_once.push(Done::Observed(forced));
+                }
             }
             (PodAction::EndGraceAt(at), _) => self.observed.apply(Observation::GraceEnds { at }),
             (PodAction::BeginTermination { container, attempt, own_grace_seconds, why }, pod) => {

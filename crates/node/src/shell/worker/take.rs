@@ -11,10 +11,11 @@ use tokio::time::Instant;
 
 use super::Worker;
 use crate::pod::attempt::AttemptState;
+use crate::pod::forced_restart::ForcedRestart;
 use crate::pod::observed::Observation;
 use crate::pod::outcome::{self, Next};
 use crate::pod::record::Record;
-use crate::pod::spec::{self, Policy};
+use crate::pod::spec::{self, Policy, Role};
 use crate::shell::{events, records};
 
 /// What a finished task brings back.
@@ -54,6 +55,10 @@ impl Worker {
         let newest = self.updates.borrow_and_update().clone();
         if let (Some(known), Some(newest)) = (self.desired.last_seen(), &newest) {
             for container in spec::with_other_images(known, newest) {
+                // A kubelet lets a running init container finish.
+                if newest.spec.iter().flat_map(spec::roles).any(|(role, own)| own.name == container && role != Role::Init) {
+                    self.observed.apply(Observation::RestartForced { container: container.clone(), cause: ForcedRestart::ImageChanged });
+                }
                 self.observed.apply(Observation::ImageChanged { container });
             }
         }

@@ -1,0 +1,70 @@
+//! Restarts that override a container's restart policy: after a change of its image, and when a
+//! `RestartAllContainers` rule matches (KEP-5532).
+
+use k8s_openapi::api::core::v1::{Container, PodSpec};
+use serde::{Deserialize, Serialize};
+
+use super::attempt::AttemptState;
+use super::observed::Observed;
+use super::spec::{self, Policy, Role};
+use super::step::PodAction;
+use super::termination;
+
+/// Why an attempt is followed by another one, whatever its exit code.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum ForcedRestart {
+    /// The container is stopped gracefully and started from the new image.
+    ImageChanged,
+    /// All containers are killed, and the Pod starts over in the same sandbox.
+    AllContainers,
+}
+
+/// Begins or continues a restart of all containers. Returns true while nothing may start.
+pub fn restart_all(pod_spec: &PodSpec, observed: &Observed, actions: &mut Vec<PodAction>) -> bool {
+    if spec::roles(pod_spec).any(|(role, container)| is_triggered(pod_spec, role, container, observed)) {
+        actions.push(PodAction::RestartAll);
+        return true;
+    }
+    let marked = Some(ForcedRestart::AllContainers);
+    for (name, attempt, known) in termination::running(observed).filter(|(_, _, known)| known.forced_restart == marked) {
+        actions.push(PodAction::Kill { container: name.to_owned(), attempt, id: known.id.clone() });
+    }
+    observed.live().any(|(_, _, known)| known.forced_restart == marked)
+}
+
+fn is_triggered(pod_spec: &PodSpec, role: Role, container: &Container, observed: &Observed) -> bool {
+    let Some((_, last)) = observed.containers.get(&container.name).and_then(|known| known.attempts.last_key_value()) else { return false };
+    let AttemptState::Exited(exit) = &last.state else { return false };
+    last.forced_restart.is_none() && Policy::of(pod_spec, role, container).restarts_all(exit.exit_code)
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::pod::cases::{exited, observed, pod, running};
+    use crate::pod::observed::Observation;
+    use crate::pod::record::Record;
+
+    #[test]
+    fn a_restart_of_all_containers_survives_an_agent_restart() {
+        let rules = json!([{"action": "RestartAllContainers", "exitCodes": {"operator": "In", "values": [88]}}]);
+        let pod_spec = pod("Never", &[], json!({"containers": [{"name": "a", "restartPolicyRules": rules}, {"name": "b"}]})).spec.unwrap();
+        let plan = |known: &Observed| {
+            let mut actions = Vec::new();
+            restart_all(&pod_spec, known, &mut actions).then_some(actions)
+        };
+        assert_eq!(plan(&observed(vec![exited("a", 0, 1, 0, 1)])), None);
+        let mut before = observed(vec![exited("a", 0, 88, 0, 1), running("b", 0, 0)]);
+        let mut after = before.clone();
+        assert_eq!(plan(&before), Some(vec![PodAction::RestartAll]));
+        for name in ["a", "b"] {
+            before.apply(Observation::RestartForced { container: name.into(), cause: ForcedRestart::AllContainers });
+        }
+        Record::of(&before).restore(&mut after);
+        assert_eq!(plan(&after), Some(vec![PodAction::Kill { container: "b".into(), attempt: 0, id: "u_b_0".into() }]));
+        after.apply(exited("b", 0, 137, 0, 2));
+        assert_eq!(plan(&after), None);
+    }
+}
