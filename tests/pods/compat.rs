@@ -34,7 +34,7 @@ fn fields_without_effect(k: &Kubectl) {
     let messages = text(&output);
     assert!(output.status.success(), "{messages}");
     for field in ["appArmorProfile", "seLinuxOptions", "loadBalancerSourceRanges", "externalName"] {
-        assert!(messages.lines().any(|line| line.starts_with("Warning") && line.contains(field)), "{field}: {messages}");
+        assert!(messages.lines().any(|line| line.contains("Warning: ") && line.contains(field)), "{field}: {messages}");
     }
     k.wait("condition=complete", "job/inert-fields");
 }

@@ -107,7 +107,7 @@ pub fn prepare_create(kind: &Kind, object: &mut Value, now: Timestamp) -> Vec<St
         "Event" if kind.group.is_empty() => event(object),
         "Service" => {
             object["status"] = json!({"loadBalancer": {}});
-            vec![]
+            other_warnings::of(kind, object)
         }
         // Nobody approves his own request with it.
         "CertificateSigningRequest" => {

@@ -1,4 +1,4 @@
-//! What is allowed but likely not meant in Secrets, Services and claims: texts for `Warning` headers, as upstream (and Go's TLS library) has them.
+//! `Warning` headers for what is allowed but likely unintended in Secrets, Services and claims.
 //!
 //! In: a prepared object. Out: one sentence per surprise. Never: an error, a secret.
 

@@ -245,10 +245,9 @@ mod tests {
         assert_eq!((security.namespace_options.unwrap().pid, security.no_new_privs), (wire::NAMESPACE_CONTAINER, true));
         assert_eq!(security.capabilities.unwrap().add_capabilities, ["NET_ADMIN"]);
         assert!(security.masked_paths.contains(&"/proc/kcore".to_owned()));
-        let named_group = ContainerSpec { user: "app:audio".into(), ..spec.clone() };
+        let named_group = ContainerSpec { user: "app:audio".into(), ..spec };
         let named_group = super::security(&sandbox_spec, &named_group).unwrap();
         assert!(named_group.run_as_username == "app" && named_group.run_as_group.is_none());
-        // What the interface cannot say is refused by name.
         let config = sandbox("r", &sandbox_spec, "/piecework/r/u").unwrap();
         let again: SandboxSpec = serde_json::from_str(&config.annotations[SPECIFICATION]).unwrap();
         assert_eq!(again.name, "p");
