@@ -42,9 +42,9 @@ test-cluster:   ## fifty schedules of failures for three servers, three etcd mem
 	@scripts/setup build run test
 	CLUSTER_SCHEDULES=50 $(CARGO) test --locked --test cluster -- --nocapture
 
-test-machine:   ## the runtime on Debian 12 with systemd and cgroup v2, in a virtual machine
+test-machine:   ## the runtime and a reboot on Debian 12 with systemd and cgroup v2, in a virtual machine (`SCENARIOS=reboot` for one)
 	@scripts/setup build machine
-	scripts/virtual-machine
+	scripts/virtual-machine $(SCENARIOS)
 
 soak:           ## random Jobs and CronJobs for half an hour (`SOAK_MINUTES=5` for less): all audited, and what the server holds does not grow
 	@scripts/setup build run test

@@ -1,7 +1,7 @@
 //! `piecework agent`: this machine as one more node of a server elsewhere.
 //!
 //! In: options, a bootstrap token for the first time. Out: a `ready` line on stdout, then Pods that run here, until a signal. Never: stops
-//! containers when it ends. They outlive the agent, and the next start finds them.
+//! containers when it ends, unless the host shuts down. They outlive the agent, and the next start finds them.
 
 use std::{
     convert::Infallible,
@@ -17,10 +17,18 @@ use piecework_api::{bootstrap_token::Token, cluster_ip, names};
 use piecework_apiserver::pki::Pki;
 use piecework_client::clock::{Clock, SystemClock};
 use piecework_join::{Membership, Trust, connection::Server};
-use piecework_node::{limits::DEFAULT_MAX_PODS, network::ClusterNetwork, registration::Registration};
+use piecework_node::{host_shutdown::HostShutdown, limits::DEFAULT_MAX_PODS, network::ClusterNetwork, registration::Registration};
 use tokio::sync::{oneshot, watch};
 
-use crate::{arguments::AgentOptions, containers::Containers, data_directory, house::ended, node_directory, plan::node_name, signals};
+use crate::{
+    arguments::AgentOptions,
+    containers::{Containers, host_is_shutting_down},
+    data_directory,
+    house::ended,
+    node_directory,
+    plan::node_name,
+    signals,
+};
 
 pub async fn main(options: AgentOptions) -> anyhow::Result<()> {
     let mut shutdown = signals::shutdown()?;
@@ -45,15 +53,24 @@ pub async fn main(options: AgentOptions) -> anyhow::Result<()> {
     )
     .await?;
 
+    let host_shutdown = HostShutdown::default();
+    let detect_host_shutdown = async {
+        if host_is_shutting_down().await {
+            host_shutdown.begin(options.node.shutdown_grace_period);
+        }
+    };
     let joined = tokio::select! {
         biased;
-        () = signals::raised(&mut shutdown) => return Ok(()),
+        () = signals::raised(&mut shutdown) => {
+            detect_host_shutdown.await;
+            return containers.finish_shutdown(&host_shutdown, &state.join("node")).await;
+        }
         joined = join(&options, server, &name, &state, clock.clone()) => joined?,
     };
     // Only now: a name that the server does not let in must not be kept for the next start.
     node_directory::claim(&state, &owner)?;
     let (registered, known) = oneshot::channel();
-    let node_options = node_options(&options, &name, &state, &joined, registered)?;
+    let node_options = node_options(&options, &name, &state, &joined, registered, host_shutdown.clone())?;
     let Joined { membership, address, .. } = joined;
     let (stop, stopped) = watch::channel(false);
     let (runtime, images) = (containers.runtime.clone(), containers.images.clone());
@@ -74,8 +91,10 @@ pub async fn main(options: AgentOptions) -> anyhow::Result<()> {
         never = membership.keep() => match never {},
         never = telling => match never {},
     }
+    detect_host_shutdown.await;
     let _ = stop.send(true);
     agent.await.context("node agent")??;
+    containers.finish_shutdown(&host_shutdown, &state.join("node")).await?;
     containers.close().await
 }
 
@@ -119,6 +138,7 @@ fn node_options(
     state: &Path,
     joined: &Joined,
     registered: oneshot::Sender<()>,
+    host_shutdown: HostShutdown,
 ) -> anyhow::Result<piecework_node::Options> {
     let service_range = cluster_ip::range().parse().map_err(anyhow::Error::msg)?;
     let registration = Registration {
@@ -138,6 +158,7 @@ fn node_options(
         registered: Some(registered),
         max_pods: DEFAULT_MAX_PODS,
         housekeeping: Some(options.node.housekeeping()?),
+        host_shutdown,
     })
 }
 

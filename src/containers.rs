@@ -10,14 +10,20 @@ use std::{
 };
 
 use anyhow::{Context, bail};
+use piecework_client::clock::{Clock, SystemClock};
 use piecework_images::{ImageStore, host::HostImage};
-use piecework_node::Images;
+use piecework_node::{
+    Images,
+    host_shutdown::{self, HostShutdown},
+    limits::SHUTDOWN_OVERRUN,
+};
 use piecework_runtime::{
     Rlimit, Runtime,
     cri::CriRuntime,
     linux::{LinuxOptions, LinuxRuntime, cni::Places},
     rootless,
 };
+use tokio::time::{Instant, timeout_at};
 
 use crate::{data_directory, node_options::RuntimeChoice};
 
@@ -89,12 +95,27 @@ impl Containers {
         }
     }
 
-    /// Call it when the agent has ended. Containers go on running, unless the machine goes down.
+    /// Completes a host shutdown, if one has begun, after the agent has stopped. `node_data` is the
+    /// agent's data directory.
+    pub async fn finish_shutdown(&self, shutdown: &HostShutdown, node_data: &Path) -> anyhow::Result<()> {
+        let Some(deadline) = shutdown.deadline() else { return Ok(()) };
+        let stop = async {
+            host_shutdown::stop_remaining(&*self.runtime, &self.images, node_data, deadline, SystemClock.now()).await?;
+            if let Some(own) = &self.own {
+                own.stop_sandboxes().await?;
+            }
+            if let Some(other) = &self.other {
+                other.stop_sandboxes().await?;
+            }
+            anyhow::Ok(())
+        };
+        let stopped = timeout_at(deadline.max(Instant::now()) + SHUTDOWN_OVERRUN, stop).await;
+        stopped.unwrap_or_else(|elapsed| Err(elapsed.into())).context("stop the remaining containers for the host shutdown")
+    }
+
+    /// Call it when the agent has ended. Containers go on running.
     pub async fn close(self) -> anyhow::Result<()> {
         if let Some(own) = self.own {
-            if !own.list().await?.is_empty() && machine_goes_down().await {
-                own.end_all().await?;
-            }
             own.close_empty().await?;
         }
         if let Some(other) = self.other {
@@ -117,7 +138,7 @@ fn outlive_containers() {
 }
 
 /// Whether systemd is about to end everything. One that does not answer is not.
-async fn machine_goes_down() -> bool {
+pub async fn host_is_shutting_down() -> bool {
     let mut question = tokio::process::Command::new("systemctl");
     question.arg("is-system-running").kill_on_drop(true);
     let answer = tokio::time::timeout(SYSTEMD_ANSWER, question.output()).await;

@@ -24,7 +24,7 @@ use piecework_client::{
     election::Elector,
 };
 use piecework_controllers::{HostVolumes, certificates::Authority};
-use piecework_node::{limits::DEFAULT_MAX_PODS, network::ClusterNetwork, registration::Registration};
+use piecework_node::{host_shutdown::HostShutdown, limits::DEFAULT_MAX_PODS, network::ClusterNetwork, registration::Registration};
 use piecework_runtime::{ContainerState, ContainerStatus};
 use piecework_store::Store;
 use tokio::{
@@ -60,6 +60,7 @@ pub struct House {
     node_data: PathBuf,
     /// Of the data directory, while an agent works in it.
     _lock: Option<std::fs::File>,
+    host_shutdown: HostShutdown,
     stop_agent: watch::Sender<bool>,
     stop_api: watch::Sender<bool>,
     agent: Option<JoinHandle<Result<(), piecework_node::Error>>>,
@@ -147,6 +148,7 @@ impl House {
             containers: None,
             _lock: lock,
             node_data: plan.state.join("node"),
+            host_shutdown: HostShutdown::default(),
             stop_agent,
             stop_api,
             agent: None,
@@ -191,6 +193,7 @@ impl House {
             registered: Some(registered),
             max_pods: DEFAULT_MAX_PODS,
             housekeeping: Some(plan.housekeeping),
+            host_shutdown: self.host_shutdown.clone(),
         };
         let (runtime, images) = (containers.runtime.clone(), containers.images.clone());
         self.agent = Some(tokio::spawn(piecework_node::run(options, client, runtime, images, clock, stopped)));
@@ -241,6 +244,16 @@ impl House {
         anyhow::anyhow!(reason)
     }
 
+    /// Starts terminating this node's Pods; `stop` then waits for them.
+    pub fn begin_host_shutdown(&self, grace: Duration) {
+        // The controllers would taint the NotReady Node, and the downtime would then count
+        // against the tolerations of Pods that are to resume.
+        if let Some(controllers) = &self.controllers {
+            controllers.abort();
+        }
+        self.host_shutdown.begin(grace);
+    }
+
     /// Stops serving. Containers go on running, and the next start finds them again; with `drain` they are ended and everything of
     /// theirs is removed. Answers with how many run on.
     pub async fn stop(mut self, drain: bool) -> anyhow::Result<usize> {
@@ -260,6 +273,7 @@ impl House {
         }
         let containers = self.containers.take();
         if let Some(containers) = &containers {
+            containers.finish_shutdown(&self.host_shutdown, &self.node_data).await?;
             if drain {
                 piecework_node::drain(containers.runtime.as_ref()).await?;
                 piecework_node::remove_volumes(&self.node_data).context("remove volumes")?;

@@ -64,6 +64,10 @@ pub struct NodeOptions {
     /// How long the Node tells a pressure after it was last seen, and takes in no further Pods.
     #[arg(long, value_name = "DURATION", default_value = "5m", value_parser = duration)]
     pub eviction_pressure_transition_period: Duration,
+    /// The longest grace period that a Pod gets when the host shuts down. Keep TimeoutStopSec of
+    /// the systemd unit 50 seconds above it.
+    #[arg(long, value_name = "DURATION", default_value = "60s", value_parser = duration)]
+    pub shutdown_grace_period: Duration,
 }
 
 impl NodeOptions {

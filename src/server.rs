@@ -8,6 +8,7 @@ use piecework_apiserver::NodeLossTolerations;
 
 use crate::{
     arguments::{JobOptions, ServerOptions, idle_flags},
+    containers::host_is_shutting_down,
     data_directory,
     house::House,
     plan::{Plan, node_name},
@@ -64,6 +65,9 @@ pub async fn main(options: ServerOptions) -> anyhow::Result<()> {
         biased;
         () = signals::raised(&mut shutdown) => {}
         error = house.broken() => return Err(error),
+    }
+    if !options.no_agent && host_is_shutting_down().await {
+        house.begin_host_shutdown(options.node.shutdown_grace_period);
     }
     let left = house.stop(false).await?;
     if left > 0 {

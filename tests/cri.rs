@@ -5,131 +5,16 @@
 //! of the machine.
 #![allow(clippy::unwrap_used)]
 
+#[path = "fixture/containerd.rs"]
+mod containerd;
 mod fixture;
 
-use std::{
-    fs,
-    io::{BufRead, BufReader},
-    path::{Path, PathBuf},
-    process::{Child, Command, Stdio},
-};
+use std::{fs, path::Path};
 
-use fixture::{Kubectl, SIZE, Server, busybox_layout, in_terminal, is_root, job, newest_kubectl, objects::object, text};
+use containerd::{Containerd, PLUGINS, boot};
+use fixture::{Kubectl, SIZE, Server, in_terminal, is_root, job, newest_kubectl, objects::object, text};
 use piecework_runtime::linux::{directories::Directories, traces};
-use serde_json::{Value, json};
-
-const PLUGINS: &str = "/usr/lib/cni";
-
-struct Containerd {
-    directory: PathBuf,
-    bridge: String,
-    process: Child,
-}
-
-impl Containerd {
-    /// One that has the images already: it learns of imported ones when it starts.
-    fn start(directory: &Path) -> Self {
-        let bridge = format!("pwc{}", std::process::id());
-        let networks = directory.join("networks");
-        fs::create_dir(&networks).unwrap();
-        // A range that nobody else on a test machine has.
-        let network = json!({"cniVersion": "0.4.0", "name": bridge, "plugins": [{"type": "bridge", "bridge": bridge, "isGateway": true,
-            "ipam": {"type": "host-local", "dataDir": directory.join("addresses"), "ranges": [[{"subnet": "10.254.93.0/24"}]]}}]});
-        fs::write(networks.join("10-bridge.conflist"), network.to_string()).unwrap();
-        let cri = "plugins.\"io.containerd.grpc.v1.cri\"";
-        let config = format!(
-            "version = 2\nroot = {root:?}\nstate = {state:?}\n[grpc]\naddress = {socket:?}\n[plugins.\"io.containerd.internal.v1.opt\"]\npath = {opt:?}\n\
-             [{cri}]\nsandbox_image = \"docker.io/library/pause:test\"\nrestrict_oom_score_adj = true\n[{cri}.cni]\nbin_dir = {PLUGINS:?}\nconf_dir = {networks:?}\n",
-            root = directory.join("root"),
-            state = directory.join("state"),
-            socket = directory.join("socket"),
-            opt = directory.join("opt"),
-        );
-        fs::write(directory.join("config.toml"), config).unwrap();
-        let mut containerd = Containerd { directory: directory.to_owned(), bridge, process: boot(directory) };
-        containerd.import("docker.io/library/busybox:test", None);
-        containerd.import("docker.io/library/pause:test", Some(&["/bin/sleep", "2147483647"]));
-        containerd.stop();
-        containerd.process = boot(directory);
-        containerd
-    }
-
-    fn ctr(&self, arguments: &[&str]) -> String {
-        let output =
-            Command::new("ctr").arg("-a").arg(self.directory.join("socket")).args(["-n", "k8s.io"]).args(arguments).output().unwrap();
-        assert!(output.status.success(), "ctr {arguments:?}: {}", text(&output));
-        String::from_utf8(output.stdout).unwrap()
-    }
-
-    /// The busybox image under this name, with another program if one is given.
-    fn import(&self, name: &str, program: Option<&[&str]>) {
-        let layout = tempfile::tempdir().unwrap();
-        assert!(Command::new("cp").arg("-rT").arg(busybox_layout()).arg(layout.path()).status().unwrap().success());
-        let blobs = layout.path().join("blobs/sha256");
-        let read = |digest: &Value| -> Value {
-            serde_json::from_slice(&fs::read(blobs.join(digest.as_str().unwrap().trim_start_matches("sha256:"))).unwrap()).unwrap()
-        };
-        let put = |document: &Value| {
-            let new = layout.path().join("new");
-            fs::write(&new, document.to_string()).unwrap();
-            let sum = Command::new("sha256sum").arg(&new).output().unwrap();
-            let digest = String::from_utf8(sum.stdout).unwrap()[..64].to_owned();
-            fs::rename(&new, blobs.join(&digest)).unwrap();
-            (json!(format!("sha256:{digest}")), json!(document.to_string().len()))
-        };
-        let mut index: Value = serde_json::from_slice(&fs::read(layout.path().join("index.json")).unwrap()).unwrap();
-        if let Some(program) = program {
-            let mut manifest = read(&index["manifests"][0]["digest"]);
-            let mut config = read(&manifest["config"]["digest"]);
-            config["config"]["Entrypoint"] = json!(program);
-            config["config"]["Cmd"] = Value::Null;
-            (manifest["config"]["digest"], manifest["config"]["size"]) = put(&config);
-            (index["manifests"][0]["digest"], index["manifests"][0]["size"]) = put(&manifest);
-        }
-        index["manifests"][0]["annotations"] = json!({"io.containerd.image.name": name});
-        fs::write(layout.path().join("index.json"), index.to_string()).unwrap();
-        let archive = tempfile::NamedTempFile::new().unwrap();
-        assert!(Command::new("tar").arg("-C").arg(layout.path()).arg("-cf").arg(archive.path()).arg(".").status().unwrap().success());
-        self.ctr(&["images", "import", archive.path().to_str().unwrap()]);
-    }
-
-    fn stop(&mut self) {
-        let _ = nix::sys::signal::kill(nix::unistd::Pid::from_raw(self.process.id() as i32), nix::sys::signal::Signal::SIGTERM);
-        let _ = self.process.wait();
-    }
-}
-
-impl Drop for Containerd {
-    fn drop(&mut self) {
-        self.stop();
-        let _ = Command::new("ip").args(["link", "delete", &self.bridge]).stderr(Stdio::null()).status();
-    }
-}
-
-fn boot(directory: &Path) -> Child {
-    let mut process = Command::new("containerd")
-        .arg("-c")
-        .arg(directory.join("config.toml"))
-        .stdout(Stdio::null())
-        .stderr(Stdio::piped())
-        .spawn()
-        .unwrap();
-    let log = fs::OpenOptions::new().create(true).append(true).open(directory.join("log")).unwrap();
-    let mut lines = BufReader::new(process.stderr.take().unwrap()).lines();
-    let mut said = Vec::new();
-    let booted = lines.by_ref().map(Result::unwrap).any(|line| {
-        said.push(line.clone());
-        line.contains("successfully booted")
-    });
-    assert!(booted, "containerd did not start: {said:#?}");
-    // It goes on logging.
-    std::thread::spawn(move || {
-        use std::io::Write;
-        let mut log = log;
-        lines.map_while(Result::ok).for_each(|line| drop(writeln!(log, "{line}")));
-    });
-    process
-}
+use serde_json::json;
 
 #[test]
 fn jobs_through_containerd() {

@@ -87,6 +87,7 @@ impl Fleet {
                 registered: None,
                 max_pods: PODS_PER_NODE,
                 housekeeping: None,
+                host_shutdown: Default::default(),
             };
             let runtime = Arc::new(ScriptedRuntime::new(clock.now()).forgetful());
             let client = match cluster {

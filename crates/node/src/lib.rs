@@ -7,6 +7,7 @@ mod accept;
 mod cached_pods;
 pub mod elapsed;
 mod error;
+pub mod host_shutdown;
 pub mod limits;
 pub mod logs;
 pub mod machine;
@@ -59,6 +60,8 @@ pub struct Options {
     pub max_pods: u32,
     /// `None`: the machine is not looked after, so Pods may fill its disks.
     pub housekeeping: Option<Housekeeping>,
+    /// Makes the agent terminate its Pods before it stops.
+    pub host_shutdown: host_shutdown::HostShutdown,
 }
 
 /// What an agent does for its machine beside running Pods.
@@ -93,7 +96,8 @@ impl Default for Housekeeping {
     }
 }
 
-/// Runs until `shutdown` resolves. Then it leaves containers running and only stops following them.
+/// Runs until `shutdown` resolves. Then it leaves containers running and only stops following them,
+/// unless `Options::host_shutdown` has begun.
 pub async fn run(
     options: Options,
     client: kube::Client,
@@ -204,6 +208,7 @@ fn heartbeat(
         pressures: context.pressures.subscribe(),
         obstacle,
         images: context.images.clone(),
+        host_shutdown: context.host_shutdown.clone(),
     }
 }
 

@@ -103,6 +103,10 @@ pub const EVICTION_WAIT_SECONDS: i64 = 30;
 pub const EVICTION_GRACE_SECONDS: i64 = 1;
 /// Minimum seconds between the stop signal and SIGKILL, as on a kubelet (spec/jobs.md 9.6).
 pub const LEAST_GRACE_SECONDS: i64 = 2;
+/// How long a stopping agent tries to write the last status of a Pod or of its Node.
+pub const SHUTDOWN_REPORT_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a host shutdown waits beyond its grace period for killed containers and their records.
+pub const SHUTDOWN_OVERRUN: Duration = Duration::from_secs(10);
 /// Bytes of the files that one container's volumes have from ConfigMaps, Secrets and fields of the Pod, with a page for each. One object
 /// has a MiB at most, but a Pod can mount it thousands of times.
 pub const CONTAINER_FILES_BYTES: usize = 128 << 20;

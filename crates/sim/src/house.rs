@@ -223,6 +223,7 @@ impl House {
             registered: None,
             max_pods: node.max_pods,
             housekeeping: None,
+            host_shutdown: Default::default(),
         };
         let (stop, stopped) = watch::channel(false);
         let runtime: Arc<Machine> = Arc::clone(&node.machine);

@@ -20,10 +20,17 @@ use tokio::time::{Instant, timeout};
 use super::lease;
 use super::node::{self, Announcement};
 use crate::Error;
-use crate::limits::{LEASE_RENEWALS, NODE_RETRY_BASE, NODE_RETRY_CAP, NODE_STATUS_PERIOD, NODE_WRITE_TIMEOUT, RUNTIME_ANSWER_TIMEOUT};
+use crate::host_shutdown::HostShutdown;
+use crate::limits::{
+    LEASE_RENEWALS, NODE_RETRY_BASE, NODE_RETRY_CAP, NODE_STATUS_PERIOD, NODE_WRITE_TIMEOUT, RUNTIME_ANSWER_TIMEOUT,
+    SHUTDOWN_REPORT_TIMEOUT,
+};
 use crate::pressure::state::Pressures;
 use crate::shell::context::COMPONENT;
 use crate::shell::images::Images;
+
+/// The kubelet's message in the Ready condition during a graceful node shutdown.
+const SHUTTING_DOWN: &str = "node is shutting down";
 
 pub struct Heartbeat {
     pub client: kube::Client,
@@ -36,6 +43,7 @@ pub struct Heartbeat {
     /// Why it can take no Pods, if that is so; told with the next renewal.
     pub obstacle: watch::Receiver<Option<String>>,
     pub images: Images,
+    pub host_shutdown: HostShutdown,
 }
 
 impl Heartbeat {
@@ -64,6 +72,7 @@ impl Heartbeat {
         let period = Duration::from_secs(self.lease_seconds.max(1).unsigned_abs().into()) / LEASE_RENEWALS;
         let mut pressures = self.pressures.clone();
         loop {
+            let shutting_down = self.host_shutdown.has_begun();
             let renewed = lease::renew(&self.client, &self.announcement.name, &uid, self.lease_seconds, self.clock.now()).await;
             let pressed = self.pressures.borrow().clone();
             let shown = self.nodes().get(&self.announcement.name).await;
@@ -75,7 +84,7 @@ impl Heartbeat {
                 |error| is_not_found(&error),
                 |shown| {
                     // The Lease of a Node that somebody has replaced is garbage.
-                    uid_of(&shown) != uid || is_outdated(&shown, self.obstacle.borrow().is_none())
+                    uid_of(&shown) != uid || is_outdated(&shown, self.not_ready_message().is_none())
                 },
             );
             let mut outcome = renewed.map_err(|error| format!("the Lease was not renewed; trying again: {}", plain(&error)));
@@ -94,6 +103,7 @@ impl Heartbeat {
                         biased;
                         // What is looked at again and again is mostly the same. False: nobody looks any more.
                         true = async { pressures.wait_for(|now| *now != told).await.is_ok() } => {}
+                        _ = self.host_shutdown.begun(), if !shutting_down => {}
                         () = tokio::time::sleep(period) => {}
                     }
                 }
@@ -107,9 +117,12 @@ impl Heartbeat {
 
     /// Tells the scheduler not to send more Pods; the containers may go on running. Tried once: the server may be going away too.
     pub async fn farewell(&self, node: &Node) {
-        let document = self.announcement.status_patch(node, Some("the node agent has stopped"), &self.pressures.borrow(), self.clock.now());
-        if let Err(error) = patch_status(&self.nodes(), &self.announcement.name, COMPONENT, &Patch::Strategic(document)).await {
-            tracing::debug!(%error, "the Node was not marked as not ready");
+        let message = if self.host_shutdown.has_begun() { SHUTTING_DOWN } else { "the node agent has stopped" };
+        let document = Patch::Strategic(self.announcement.status_patch(node, Some(message), &self.pressures.borrow(), self.clock.now()));
+        match timeout(SHUTDOWN_REPORT_TIMEOUT, patch_status(&self.nodes(), &self.announcement.name, COMPONENT, &document)).await {
+            Ok(Ok(_)) => {}
+            Ok(Err(error)) => tracing::debug!(%error, "the Node was not marked as not ready"),
+            Err(_) => tracing::debug!("timed out marking the Node as not ready"),
         }
     }
 
@@ -132,12 +145,16 @@ impl Heartbeat {
             found => found?,
         };
         let mut status =
-            self.announcement.status_patch(&node, self.obstacle.borrow().as_deref(), &self.pressures.borrow(), self.clock.now());
+            self.announcement.status_patch(&node, self.not_ready_message().as_deref(), &self.pressures.borrow(), self.clock.now());
         // What cannot be read is told the next time.
         if let Ok(Ok(images)) = timeout(RUNTIME_ANSWER_TIMEOUT, self.images.list()).await {
             status["status"]["images"] = node::images(images);
         }
         patch_status(&nodes, name, COMPONENT, &Patch::Strategic(status)).await
+    }
+
+    fn not_ready_message(&self) -> Option<String> {
+        if self.host_shutdown.has_begun() { Some(SHUTTING_DOWN.to_owned()) } else { self.obstacle.borrow().clone() }
     }
 
     fn nodes(&self) -> Api<Node> {
@@ -185,6 +202,7 @@ mod tests {
             pressures,
             obstacle: watch::channel(None).1,
             images: ImageStore::open(directory.path()).unwrap().into(),
+            host_shutdown: HostShutdown::default(),
         };
         let node = serde_json::from_value(announcement().node()).unwrap();
         tokio::select! {

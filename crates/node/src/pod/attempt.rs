@@ -26,6 +26,11 @@ pub struct Attempt {
     pub probes: BTreeMap<ProbeKind, ProbeRecord>,
     /// Its end was asked for.
     pub termination: Option<Termination>,
+    /// Creation time of the sandbox it ran in, set by `Observation::Checkpoint`. `None` means the
+    /// current sandbox.
+    pub sandbox_created_at: Option<Timestamp>,
+    /// A host shutdown began while it was running.
+    pub interrupted: bool,
 }
 
 #[derive(Debug, Clone, PartialEq)]
@@ -103,6 +108,8 @@ impl Attempt {
             post_start: Hook::Due,
             probes: BTreeMap::new(),
             termination: None,
+            sandbox_created_at: None,
+            interrupted: false,
         }
     }
 

@@ -62,7 +62,7 @@ pub(super) fn running(container: &str, attempt: u32, started: i64) -> Observatio
 
 pub(super) fn observed(observations: Vec<Observation>) -> Observed {
     let mut observed = Observed::new(at(0));
-    observed.apply(Observation::SandboxReady { ip: Some("10.0.0.9".into()) });
+    observed.apply(Observation::SandboxReady { ip: Some("10.0.0.9".into()), created_at: at(0) });
     observations.into_iter().for_each(|observation| observed.apply(observation));
     observed
 }

@@ -18,6 +18,7 @@ pub fn join(pod: Option<&Pod>, on_disk: Option<&SandboxStatus>, record: &Record,
     let mut observed = Observed::new(now);
     if let Some(sandbox) = on_disk {
         observed.sandbox = Sandbox::Ready { ip: sandbox.ip.clone(), current: false };
+        observed.sandbox_created_at = Some(sandbox.created_at);
         for container in sandbox.containers.values() {
             observed.apply(Observation::State {
                 container: container.name.clone(),

@@ -207,7 +207,7 @@ impl World {
         match action {
             PodAction::CreateSandbox if works => {
                 self.sandbox = true;
-                self.observed.apply(Observation::SandboxReady { ip: Some("10.0.0.1".into()) });
+                self.observed.apply(Observation::SandboxReady { ip: Some("10.0.0.1".into()), created_at: at });
             }
             PodAction::CreateSandbox => self.observed.apply(Observation::SandboxFailed { message: "no".into(), at }),
             PodAction::RemoveSandbox if works => {

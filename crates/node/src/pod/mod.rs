@@ -27,3 +27,5 @@ mod cases;
 mod laws;
 #[cfg(test)]
 mod lifecycle_cases;
+#[cfg(test)]
+mod reboot_cases;

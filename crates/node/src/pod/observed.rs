@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
 
-use jiff::Timestamp;
+use jiff::{SignedDuration, Timestamp};
 
 use super::attempt::{Attempt, AttemptState, Hook, Termination};
 use super::forced_restart::ForcedRestart;
@@ -19,6 +19,11 @@ pub struct Observed {
     /// When this agent first saw the Pod; becomes `status.startTime` when the Pod has none.
     pub accepted_at: Timestamp,
     pub sandbox: Sandbox,
+    /// Distinguishes a recreated sandbox from its predecessor. Only compared for equality, because
+    /// the clock may go backwards across a reboot.
+    pub sandbox_created_at: Option<Timestamp>,
+    /// Set while the host shuts down: the upper bound on the Pod's grace period.
+    pub shutdown_grace: Option<SignedDuration>,
     /// By container name, init containers too.
     pub containers: BTreeMap<String, Container>,
     /// The object was deleted with grace 0 by this agent (finalizers may keep it).
@@ -151,8 +156,16 @@ pub struct Refusal {
 #[derive(Debug, Clone, PartialEq)]
 pub enum Observation {
     SandboxCreating,
+    /// The sandbox may be about to be replaced. Ties the attempts so far to it, which also puts
+    /// their exits into the Pod's `Record`.
+    Checkpoint,
+    /// The host is shutting down, and containers have at most `grace` to exit.
+    HostShutdown {
+        grace: SignedDuration,
+    },
     SandboxReady {
         ip: Option<String>,
+        created_at: Timestamp,
     },
     SandboxFailed {
         message: String,
@@ -273,6 +286,8 @@ impl Observed {
         Observed {
             accepted_at,
             sandbox: Sandbox::Absent,
+            sandbox_created_at: None,
+            shutdown_grace: None,
             containers: BTreeMap::new(),
             final_delete_done: false,
             refused: None,
@@ -290,7 +305,10 @@ impl Observed {
     pub fn apply(&mut self, observation: Observation) {
         match observation {
             Observation::SandboxCreating => self.sandbox = Sandbox::Creating { failures: self.sandbox.failures() },
-            Observation::SandboxReady { ip } => {
+            Observation::Checkpoint => self.checkpoint(),
+            Observation::HostShutdown { grace } => self.begin_shutdown(grace),
+            Observation::SandboxReady { ip, created_at } => {
+                self.sandbox_created_at = Some(created_at);
                 if !matches!(self.sandbox, Sandbox::Removing { .. } | Sandbox::RemoveFailed { .. } | Sandbox::Removed) {
                     self.sandbox = Sandbox::Ready { ip, current: true };
                 }
@@ -404,6 +422,32 @@ impl Observed {
             Observation::FinalDeleteDone => self.final_delete_done = true,
             Observation::Discarded => self.discarded = true,
         }
+    }
+
+    fn checkpoint(&mut self) {
+        // Attempts known only from the API ran in a sandbox that no longer exists.
+        let created_at = self.sandbox_created_at.unwrap_or(Timestamp::UNIX_EPOCH);
+        for attempt in self.attempts_mut() {
+            attempt.sandbox_created_at.get_or_insert(created_at);
+        }
+    }
+
+    fn begin_shutdown(&mut self, grace: SignedDuration) {
+        self.shutdown_grace = Some(grace);
+        self.checkpoint();
+        for attempt in self.attempts_mut().filter(|attempt| attempt.is_live()) {
+            // A container that a failed probe or hook is already terminating has failed on its own.
+            attempt.interrupted = attempt.termination.as_ref().is_none_or(|termination| termination.own_grace_seconds.is_none());
+        }
+    }
+
+    fn attempts_mut(&mut self) -> impl Iterator<Item = &mut Attempt> {
+        self.containers.values_mut().flat_map(|container| container.attempts.values_mut())
+    }
+
+    /// Whether the attempt ran in a sandbox that has since been replaced.
+    pub fn predates_sandbox(&self, attempt: &Attempt) -> bool {
+        attempt.sandbox_created_at.zip(self.sandbox_created_at).is_some_and(|(own, current)| own != current)
     }
 
     fn container(&mut self, name: String) -> &mut Container {

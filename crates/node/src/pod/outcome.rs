@@ -18,6 +18,10 @@ use crate::limits::{
 
 /// Upstream's words: programs look for them.
 pub const DEADLINE_MESSAGE: &str = "Pod was active on the node longer than the specified deadline";
+/// The kubelet's `status.reason` for a Pod that a node shutdown has failed.
+pub const SHUTDOWN_REASON: &str = "Terminated";
+/// The kubelet's message for `SHUTDOWN_REASON`.
+pub const SHUTDOWN_MESSAGE: &str = "Pod was terminated in response to imminent node shutdown.";
 
 /// Why no container of the Pod may be started any more.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -33,6 +37,9 @@ pub enum Stop {
     Evicted,
     /// It has ended by itself; what is left are its sidecars.
     Finished,
+    /// The host is shutting down. Unless the exits of its containers finish the Pod, it resumes
+    /// after the next boot.
+    HostShutdown,
 }
 
 /// The end of a Pod.
@@ -71,7 +78,8 @@ pub fn stop(pod: &Pod, observed: &Observed, now: Timestamp) -> Option<Stop> {
     if observed.cut_short || spec::deadline(pod, observed.accepted_at).is_some_and(|deadline| deadline <= now) {
         return Some(Stop::Deadline);
     }
-    pod.spec.as_ref().and_then(|pod_spec| natural_ending(pod_spec, observed)).map(|_| Stop::Finished)
+    let finished = pod.spec.as_ref().and_then(|pod_spec| natural_ending(pod_spec, observed)).map(|_| Stop::Finished);
+    finished.or(observed.shutdown_grace.map(|_| Stop::HostShutdown))
 }
 
 /// How the Pod ended, once nothing of it runs and nothing will.
@@ -102,7 +110,7 @@ pub fn ending(pod: &Pod, observed: &Observed, now: Timestamp) -> Option<Ending> 
             let message = observed.evicted.as_ref().map(|evicted| evicted.message.clone());
             Some(Ending { succeeded: false, reason: Some("Evicted".into()), message })
         }
-        Some(Stop::Finished) | None => natural,
+        Some(Stop::Finished | Stop::HostShutdown) | None => natural,
         Some(_) => {
             let succeeded = pod_spec.containers.iter().all(|container| last_code(observed, &container.name) == Some(0));
             Some(Ending { succeeded, reason: None, message: None })
@@ -118,9 +126,13 @@ pub fn on_eviction(pod: &Pod, observed: &Observed, evicted: Evicted) -> Vec<Obse
     if is_done { vec![unwanted] } else { vec![unwanted, Observation::Evicted(evicted)] }
 }
 
-/// All app containers have ended and none is run again, or an init container failed for good. Sidecars may still run.
+/// All app containers have ended and none is run again, or an init container failed for good, or a host shutdown
+/// has failed a container for good. Sidecars may still run.
 pub fn natural_ending(pod_spec: &PodSpec, observed: &Observed) -> Option<Ending> {
     let failed = Ending { succeeded: false, reason: None, message: None };
+    if failed_by_shutdown(pod_spec, observed) {
+        return Some(Ending { succeeded: false, reason: Some(SHUTDOWN_REASON.into()), message: Some(SHUTDOWN_MESSAGE.into()) });
+    }
     if let Some((role, container)) = initialization::current(pod_spec, observed) {
         let next = next(Policy::of(pod_spec, role, container), observed.containers.get(&container.name));
         return match next {
@@ -136,6 +148,15 @@ pub fn natural_ending(pod_spec: &PodSpec, observed: &Observed) -> Option<Ending>
         }
     }
     Some(Ending { succeeded, ..failed })
+}
+
+/// Whether a container that a host shutdown interrupted has failed and will not be restarted.
+fn failed_by_shutdown(pod_spec: &PodSpec, observed: &Observed) -> bool {
+    spec::roles(pod_spec).any(|(role, container)| {
+        let known = observed.containers.get(&container.name);
+        known.and_then(Container::newest).is_some_and(|(_, attempt)| attempt.interrupted)
+            && matches!(next(Policy::of(pod_spec, role, container), known), Next::Ended(exit) if exit.exit_code != 0)
+    })
 }
 
 fn last_code(observed: &Observed, name: &str) -> Option<i32> {
@@ -174,7 +195,7 @@ pub fn next(policy: Policy<'_>, container: Option<&Container>) -> Next {
             if !again && attempt.forced_restart.is_none() {
                 return Next::Ended(exit.clone());
             }
-            let delay_seconds = restart_delay(container);
+            let delay_seconds = if attempt.interrupted { 0 } else { restart_delay(container) };
             let not_before = (delay_seconds > 0).then(|| later(exit.finished_at, delay_seconds));
             Next::Start { attempt: number + 1, not_before, delay_seconds }
         }

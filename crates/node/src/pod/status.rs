@@ -57,7 +57,7 @@ pub fn status(pod: &Pod, observed: &Observed, now: Timestamp) -> PodStatus {
         // As upstream, the first init container has one in any case.
         let accounted = |container: &Container| stopped && (passed == init.len() || init[0].name == container.name);
         let restart = match stop {
-            None => Restart::Awaited,
+            None | Some(Stop::HostShutdown) => Restart::Awaited,
             Some(Stop::Deadline | Stop::Evicted) if over => Restart::Missed,
             Some(Stop::Deadline | Stop::Evicted) => Restart::Awaited,
             Some(_) => Restart::Dropped,
@@ -68,7 +68,7 @@ pub fn status(pod: &Pod, observed: &Observed, now: Timestamp) -> PodStatus {
                 pod: &title,
                 initializing: !init.is_empty(),
                 restart,
-                stopping_since: observed.stopping_since,
+                stopping_since: observed.stopping_since.filter(|_| stop != Some(Stop::HostShutdown)),
                 over: accounted(container),
                 now,
             };
@@ -192,6 +192,9 @@ fn verdicts(pod_spec: &PodSpec, observed: &Observed, new: &PodStatus, old: &PodS
     if let Some(evicted) = observed.evicted.as_ref().filter(|evicted| evicted.by_pressure) {
         let (reason, message) = (Some("TerminationByKubelet"), Some(evicted.message.clone()));
         verdicts.push(Verdict { reason, message, ..Verdict::holds("DisruptionTarget") });
+    } else if new.reason.as_deref() == Some(outcome::SHUTDOWN_REASON) {
+        // Written together with the phase, so a Pod that succeeds or resumes never carries it.
+        verdicts.push(Verdict { reason: Some("TerminationByKubelet"), message: new.message.clone(), ..Verdict::holds("DisruptionTarget") });
     }
     verdicts
 }

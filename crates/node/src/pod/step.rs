@@ -10,7 +10,7 @@ use super::attempt::{Attempt, AttemptState, Hook};
 use super::observed::{Container, Image, ImageFailure, Observed, Sandbox, Volumes};
 use super::outcome::{self, Next, Stop};
 use super::probe::{self, ProbeKind};
-use super::spec::{self, Policy, Role};
+use super::spec::{self, Role};
 use super::{forced_restart, initialization, patch, status, termination};
 use crate::limits::{
     BACKOFF_BASE_SECONDS, BACKOFF_CAP_SECONDS, MISSING_RETRY_SECONDS, SANDBOX_BACKOFF_BASE_SECONDS, SANDBOX_BACKOFF_CAP_SECONDS,
@@ -241,9 +241,13 @@ fn progress(pod_spec: &PodSpec, observed: &Observed, now: Timestamp, written: bo
     // After a reboot the sandbox is made anew, and may lose the records of its runs. Elsewhere nothing waits for the API.
     let is_lost = |known: &Container| known.newest().is_some_and(|(_, run)| matches!(&run.state, AttemptState::Exited(exit) if exit.lost));
     let is_all_told = || written || !observed.containers.values().any(is_lost);
+    // A start in flight could land in the new sandbox ahead of the init containers.
+    let is_starting = || observed.live().any(|(_, _, attempt)| attempt.state == AttemptState::Starting);
     match &observed.sandbox {
         Sandbox::Absent => actions.push(PodAction::CreateSandbox),
-        Sandbox::Ready { current: false, .. } if !due.is_empty() && is_all_told() => actions.push(PodAction::CreateSandbox),
+        Sandbox::Ready { current: false, .. } if !due.is_empty() && is_all_told() && !is_starting() => {
+            actions.push(PodAction::CreateSandbox)
+        }
         Sandbox::Failed { failures, at, .. } => {
             let again = outcome::retry_at(*at, *failures, SANDBOX_BACKOFF_BASE_SECONDS, SANDBOX_BACKOFF_CAP_SECONDS);
             actions.push(if again <= now { PodAction::CreateSandbox } else { PodAction::WakeAt(again) });
@@ -282,7 +286,7 @@ fn progress(pod_spec: &PodSpec, observed: &Observed, now: Timestamp, written: bo
 fn due_containers<'a>(pod_spec: &'a PodSpec, observed: &Observed, now: Timestamp, actions: &mut Vec<PodAction>) -> Vec<(&'a str, u32)> {
     let mut due = Vec::new();
     let mut consider = |role: Role, container: &'a ContainerSpec| {
-        match outcome::next(Policy::of(pod_spec, role, container), observed.containers.get(&container.name)) {
+        match initialization::next(pod_spec, observed, role, container) {
             Next::Start { not_before: Some(time), .. } if time > now => actions.push(PodAction::WakeAt(time)),
             Next::Start { attempt, .. } => {
                 due.push((container.name.as_str(), attempt));

@@ -42,6 +42,7 @@ pub fn stop_pod(pod: &Pod, observed: &Observed, now: Timestamp, actions: &mut Ve
         true => spec::grace(pod).min(SignedDuration::from_secs(EVICTION_GRACE_SECONDS)),
         false => spec::grace(pod),
     };
+    let grace = observed.shutdown_grace.map_or(grace, |limit| grace.min(limit));
     let deadline = end_of_grace(observed, grace, now, actions);
     for (name, number, attempt) in observed.live() {
         let spec = spec::find_container(pod, name);

@@ -20,6 +20,7 @@ use super::paths::uid_of_log_directory;
 use super::worker::{End, Left, Remains, Worker};
 use super::{disk, records};
 use crate::Error;
+use crate::limits::SHUTDOWN_OVERRUN;
 use crate::pod::record::Record;
 use crate::pod::spec::{has_begun, has_ended, is_deleted};
 use crate::pressure::state::Pressures;
@@ -76,10 +77,18 @@ pub async fn run(
     tokio::pin!(following);
     let mut expiring = Box::pin(shared.spare_volumes.expire());
     let mut swept = false;
-    loop {
+    let mut overrun = Box::pin(async { tokio::time::sleep_until(shared.host_shutdown.begun().await + SHUTDOWN_OVERRUN).await });
+    let mut stopping = false;
+    // During a host shutdown the workers still need the informer and the network.
+    while !stopping || (shared.host_shutdown.has_begun() && !agent.workers.is_empty()) {
         tokio::select! {
             biased;
-            _ = async { shutdown.wait_for(|stop| *stop).await.is_ok() } => break,
+            _ = async { shutdown.wait_for(|stop| *stop).await.is_ok() }, if !stopping => stopping = true,
+            () = &mut overrun => {
+                tracing::warn!(pods = agent.workers.len(), "Pods did not stop within the shutdown grace period");
+                agent.workers.shutdown().await;
+                break;
+            }
             Some(delta) = deltas.recv() => {
                 let mut news = vec![delta];
                 news.extend(std::iter::from_fn(|| deltas.try_recv().ok()));
@@ -176,6 +185,10 @@ impl Agent {
     }
 
     fn hire(&mut self, uid: String, pod: Option<Arc<Pod>>) {
+        if self.context.host_shutdown.has_begun() {
+            // The Pod waits for the next boot. Rejecting it would count against its Job.
+            return;
+        }
         let begun = self.on_disk.contains_key(&uid) || pod.as_ref().is_some_and(|pod| has_begun(pod));
         let pressures = self.context.pressures.borrow().clone();
         let refused = pod.as_ref().and_then(|pod| self.admission.admit(&uid, pod, begun, &pressures));

@@ -21,6 +21,7 @@ use super::spare_volumes::SpareVolumes;
 use super::status_delay::NewPods;
 use super::turns::Turns;
 use crate::Options;
+use crate::host_shutdown::HostShutdown;
 use crate::machine::facts::Facts;
 use crate::network::ready::Network;
 use crate::pod::observed::Evicted;
@@ -55,6 +56,7 @@ pub struct Context {
     pub pressures: watch::Sender<Pressures>,
     /// Pods that the node takes.
     pub max_pods: u32,
+    pub host_shutdown: HostShutdown,
 }
 
 impl Context {
@@ -97,6 +99,7 @@ impl Context {
             new_pods: NewPods::default(),
             pressures: watch::Sender::default(),
             max_pods: options.max_pods,
+            host_shutdown: options.host_shutdown.clone(),
         }
     }
 

@@ -4,11 +4,12 @@
 //! or a signal given twice after a crash, or an eviction forgotten of which the API knows nothing either).
 
 use std::collections::BTreeMap;
-use std::io;
+use std::fs::File;
+use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
-use super::context::Context;
 use super::disk;
+use super::paths::Paths;
 use crate::pod::record::Record;
 
 const SUFFIX: &str = ".json";
@@ -41,8 +42,8 @@ pub async fn load_all(directory: PathBuf) -> BTreeMap<String, Record> {
 }
 
 /// Writes one record, and tells whether it is on disk; an error is logged.
-pub async fn save(context: &Context, uid: &str, record: &Record) -> bool {
-    let path = context.paths.record(uid);
+pub async fn save(paths: &Paths, uid: &str, record: &Record) -> bool {
+    let path = paths.record(uid);
     let bytes = match serde_json::to_vec(record) {
         Ok(bytes) => bytes,
         Err(error) => {
@@ -50,10 +51,16 @@ pub async fn save(context: &Context, uid: &str, record: &Record) -> bool {
             return false;
         }
     };
+    let (sync, directory) = (record.needs_sync(), paths.records());
     let written = disk::work(move || {
         let draft = path.with_extension(DRAFT);
-        std::fs::write(&draft, bytes)?;
-        std::fs::rename(&draft, &path)
+        let mut file = File::create(&draft)?;
+        file.write_all(&bytes)?;
+        if sync {
+            file.sync_all()?;
+        }
+        std::fs::rename(&draft, &path)?;
+        if sync { File::open(directory)?.sync_all() } else { Ok(()) }
     });
     let written = written.await.map_err(io::Error::other).and_then(|result| result);
     if let Err(error) = &written {

@@ -6,7 +6,7 @@ use std::io;
 use std::path::PathBuf;
 
 use k8s_openapi::api::core::v1::Pod;
-use piecework_runtime::{Error, resolver};
+use piecework_runtime::{Error, SandboxStatus, resolver};
 
 use super::context::Context;
 use super::paths::uid_of_log_directory;
@@ -21,7 +21,7 @@ use crate::resolve::{dns, sandbox::sandbox_spec};
 pub async fn create(context: &Context, pod: &Pod, withdrawal: &Withdrawal) -> Observation {
     match context.turns.make(pod, Making::Sandbox, withdrawal.unless(make(context, pod))).await {
         None => Observation::SandboxFailed { message: "it was not wanted any more".into(), at: context.clock.now() },
-        Some(Ok(ip)) => Observation::SandboxReady { ip },
+        Some(Ok(SandboxStatus { ip, created_at, .. })) => Observation::SandboxReady { ip, created_at },
         Some(Err(message)) => {
             events::warning(context, pod, None, "FailedCreatePodSandBox", format!("Failed to create pod sandbox: {message}"));
             Observation::SandboxFailed { message, at: context.clock.now() }
@@ -29,7 +29,7 @@ pub async fn create(context: &Context, pod: &Pod, withdrawal: &Withdrawal) -> Ob
     }
 }
 
-async fn make(context: &Context, pod: &Pod) -> Result<Option<String>, String> {
+async fn make(context: &Context, pod: &Pod) -> Result<SandboxStatus, String> {
     let spec = pod.spec.as_ref().ok_or("the Pod has no spec")?;
     let own_network = spec.host_network != Some(true);
     let cluster_names = spec.dns_policy.as_deref() == Some("ClusterFirstWithHostNet");
@@ -45,7 +45,7 @@ async fn make(context: &Context, pod: &Pod) -> Result<Option<String>, String> {
         let hostname = nix::unistd::gethostname().map_err(|error| format!("failed to read the host name: {error}"))?;
         specification.hostname = hostname.to_string_lossy().into_owned();
     }
-    context.runtime.create_sandbox(&specification).await.map(|status| status.ip).map_err(|error| error.to_string())
+    context.runtime.create_sandbox(&specification).await.map_err(|error| error.to_string())
 }
 
 /// The sandbox, what still runs in it, and the Pod's volumes. `token`: one that may serve another Pod.

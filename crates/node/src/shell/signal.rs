@@ -4,7 +4,6 @@
 
 use k8s_openapi::api::core::v1::Container;
 
-use super::context::Context;
 use super::images::Images;
 
 pub const SIGTERM: i32 = libc::SIGTERM;
@@ -14,16 +13,16 @@ const RTMIN: i32 = 34;
 const RTMAX: i32 = 64;
 
 /// The container's own `lifecycle.stopSignal`, else its image's, else SIGTERM.
-pub async fn polite(context: &Context, container: Option<&Container>, image: Option<&str>) -> i32 {
+pub async fn polite(images: &Images, container: Option<&Container>, image: Option<&str>) -> i32 {
     let own = container.and_then(|container| container.lifecycle.as_ref()).and_then(|lifecycle| lifecycle.stop_signal.as_deref());
     if let Some(number) = own.and_then(number) {
         return number;
     }
-    if matches!(context.images, Images::Runtime(_)) {
+    if matches!(images, Images::Runtime(_)) {
         return piecework_runtime::SIGNAL_OF_IMAGE;
     }
     let Some(image) = image.filter(|image| !image.is_empty()) else { return SIGTERM };
-    match context.images.get(image).await {
+    match images.get(image).await {
         Ok(Some(image)) => image.config.stop_signal.as_deref().and_then(number).unwrap_or(SIGTERM),
         _ => SIGTERM,
     }

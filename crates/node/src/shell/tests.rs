@@ -77,6 +77,7 @@ impl House {
             registered: None,
             max_pods: DEFAULT_MAX_PODS,
             housekeeping: Some(Housekeeping { files_in_memory: false, ..Housekeeping::default() }),
+            host_shutdown: Default::default(),
         };
         let (stop, stopped) = watch::channel(false);
         let runtime = Arc::new(self.runtime.clone());

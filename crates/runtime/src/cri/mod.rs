@@ -95,6 +95,18 @@ impl CriRuntime {
         Ok(Arc::new(runtime))
     }
 
+    /// Stops every sandbox without removing it, so that systemd does not wait for their processes
+    /// when the host shuts down.
+    ///
+    /// # Errors
+    /// If the runtime is unreachable or fails to stop a sandbox.
+    pub async fn stop_sandboxes(&self) -> Result<(), Error> {
+        for sandbox in self.sandboxes(None).await? {
+            unless_gone(self.client.runtime::<_, wire::Empty>("StopPodSandbox", wire::SandboxId { pod_sandbox_id: sandbox.id }).await)?;
+        }
+        Ok(())
+    }
+
     /// Removes the way to Services if no Pod is left. Call it when the server ends.
     pub async fn close_empty(&self) -> Result<(), Error> {
         let network = Arc::clone(&self.network);

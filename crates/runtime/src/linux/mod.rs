@@ -36,7 +36,6 @@ pub(crate) mod roots;
 pub(crate) mod sandbox;
 pub(crate) mod shared_etc;
 mod shared_memory;
-mod shutdown;
 pub(crate) mod spawner;
 mod sysctls;
 pub mod traces;
@@ -146,9 +145,14 @@ impl LinuxRuntime {
         Ok(Arc::new(LinuxRuntime { shared: Arc::new(shared) }))
     }
 
-    /// Ends all containers, because the machine goes down. Call it when the agent has ended: the next one takes them for lost.
-    pub async fn end_all(&self) -> Result<(), Error> {
-        self.shared.end_all().await
+    /// Kills every remaining process of every Pod, so that systemd does not wait for them when the
+    /// host shuts down. The records of sandboxes and containers are kept.
+    ///
+    /// # Errors
+    /// If a process cannot be killed.
+    pub async fn stop_sandboxes(&self) -> Result<(), Error> {
+        let shared = self.shared.clone();
+        blocking(move || cgroup_tree::kill(&shared.layout, &shared.directories.cgroup_root())).await
     }
 
     /// Removes the bridge, masquerading and cgroup parents if no sandbox is left. Call it when the server ends.

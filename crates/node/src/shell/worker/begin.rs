@@ -58,6 +58,9 @@ impl Worker {
                 *wake = Some(instant + wait.min(CLOCK_LOOK_PERIOD));
             }
             (PodAction::CreateSandbox, Some(pod)) => {
+                if pod.spec.as_ref().is_some_and(|pod_spec| !spec::init_containers(pod_spec).is_empty()) && !self.checkpoint() {
+                    return;
+                }
                 self.earlier_address = self.address();
                 self.observed.apply(Observation::SandboxCreating);
                 let withdrawal = self.withdrawal.clone();
@@ -169,6 +172,14 @@ impl Worker {
         }
     }
 
+    /// Records which attempts ran in the current sandbox, so that init containers rerun in its
+    /// replacement even if the agent crashes in between. Returns false while the write is pending.
+    /// A failed write does not hold up the Pod.
+    fn checkpoint(&mut self) -> bool {
+        self.observed.apply(Observation::Checkpoint);
+        Record::of(&self.observed) == self.saved || self.save.opens_at().is_some()
+    }
+
     /// The container, and whose processes it is to see if not only its own.
     pub(super) fn described(&self, pod: &Pod, name: &str) -> Option<(Container, Option<Target>)> {
         if let Some(container) = spec::find_container(pod, name) {
@@ -236,7 +247,7 @@ impl Worker {
         let image =
             self.observed.containers.get(&container).and_then(|known| known.attempts.get(&attempt)).map(|known| known.image.clone());
         self.making.spawn(async move {
-            let signal = if kill { SIGKILL } else { signal::polite(&context, specification.as_ref(), image.as_deref()).await };
+            let signal = if kill { SIGKILL } else { signal::polite(&context.images, specification.as_ref(), image.as_deref()).await };
             let at = context.clock.now();
             let sent = match context.runtime.signal_container(&id, signal).await {
                 // Whoever waits for it learns how it ended.
@@ -265,7 +276,7 @@ impl Worker {
         }
         self.save.begin();
         let (context, uid) = (Arc::clone(&self.context), self.uid.clone());
-        self.making.spawn(async move { Done::Saved(records::save(&context, &uid, &record).await.then_some(record)) });
+        self.making.spawn(async move { Done::Saved(records::save(&context.paths, &uid, &record).await.then_some(record)) });
     }
 
     /// Every running attempt is waited for, once.

@@ -24,6 +24,7 @@ use super::pod_volumes::PodVolumes;
 use super::status_delay::StatusDelay;
 use super::withdrawal::Withdrawal;
 use super::{events, follow, placement};
+use crate::limits::SHUTDOWN_REPORT_TIMEOUT;
 use crate::pod::attempt::AttemptState;
 use crate::pod::join::join;
 use crate::pod::observed::{Evicted, Observation, Observed, Refused, Sandbox};
@@ -180,12 +181,16 @@ impl Worker {
     }
 
     /// Works until nothing of the Pod is left or to be done, or until shutdown.
+    /// If the host shuts down, terminates the containers first.
     pub async fn run(mut self, mut shutdown: watch::Receiver<bool>) -> End {
         if let (Some(refused), Some(pod)) = (self.observed.refused.clone(), self.desired.newest()) {
             events::warning(&self.context, &pod, None, &refused.reason, refused.message);
         }
+        let host_shutdown = self.context.host_shutdown.clone();
+        let mut report_deadline = None;
         loop {
             self.catch_up();
+            let terminating = self.observe_host_shutdown();
             let (wake, pending) = self.act();
             if !self.at_once.is_empty() {
                 continue;
@@ -199,9 +204,18 @@ impl Worker {
                 let left = if is_clean { Left::OnlyLogs } else { Left::Unknown };
                 return End::Over { uid: self.uid, pod, left };
             }
+            if terminating && self.observed.live().next().is_none() {
+                if !pending && self.making.is_empty() {
+                    break;
+                }
+                // The API server may be unreachable. The next agent then reports from the record.
+                report_deadline.get_or_insert_with(|| Instant::now() + SHUTDOWN_REPORT_TIMEOUT);
+            }
             tokio::select! {
                 biased;
-                _ = shutdown.wait_for(|stop| *stop) => break,
+                _ = host_shutdown.begun(), if !terminating => {}
+                _ = shutdown.wait_for(|stop| *stop), if !terminating => if !host_shutdown.has_begun() { break },
+                () = tokio::time::sleep_until(report_deadline.unwrap_or_else(Instant::now)), if report_deadline.is_some() => break,
                 changed = self.updates.changed() => match changed {
                     Ok(()) => self.take_update(),
                     Err(_) => break,
@@ -223,6 +237,16 @@ impl Worker {
             self.save(Instant::now());
         }
         End::Gone { uid: self.uid }
+    }
+
+    /// Passes a host shutdown on to the Pod state, and returns whether one is in progress.
+    fn observe_host_shutdown(&mut self) -> bool {
+        let Some(deadline) = self.context.host_shutdown.deadline() else { return false };
+        if self.observed.shutdown_grace.is_none() {
+            let grace = deadline.saturating_duration_since(Instant::now()).try_into().unwrap_or(jiff::SignedDuration::MAX);
+            self.observed.apply(Observation::HostShutdown { grace });
+        }
+        true
     }
 
     fn is_over(&self, pod: &Pod) -> bool {
