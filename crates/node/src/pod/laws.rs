@@ -170,10 +170,14 @@ impl World {
                 PodAction::RemoveSandbox => self.observed.apply(Observation::SandboxRemoving),
                 PodAction::PullImage { container } => self.observed.apply(Observation::ImagePulling { container: container.clone() }),
                 PodAction::Discard => self.observed.apply(Observation::Discarded),
-                PodAction::Terminate { id, .. } | PodAction::Kill { id, .. } => {
+                PodAction::Terminate { container, id, .. } | PodAction::Kill { container, id, .. } => {
                     let kill = matches!(action, PodAction::Kill { .. });
                     if !self.signalled.insert((id.clone(), kill)) {
                         continue;
+                    }
+                    // Checked at the decision: the clock may be set back before the signal arrives.
+                    if !kill {
+                        self.sidecars_wait(container);
                     }
                 }
                 // One write at a time, as the worker's gates have it.
@@ -257,7 +261,6 @@ impl World {
                 self.observed.apply(Observation::Probed { container, attempt, kind, answer, thresholds, at });
             }
             PodAction::Terminate { container, attempt, id } => {
-                self.sidecars_wait(&container);
                 assert!(self.polite.insert(id), "the polite signal is given once");
                 self.observed.apply(Observation::TerminateSent { container: container.clone(), attempt, at });
                 if works {
