@@ -1,7 +1,7 @@
-//! Bearer tokens from a file: `TOKEN,USER,UID` and perhaps `,"GROUP,GROUP"` in each line, as upstream's `--token-auth-file`.
+//! Static bearer tokens, in the CSV format of kube-apiserver's `--token-auth-file`.
 //!
-//! In: the file, once. Out: who a token stands for. Never: a token in memory or in a message; a comparison that tells by its time how much
-//! was right.
+//! Only digests are kept, so lookup time reveals nothing about a token. Errors and warnings name
+//! line numbers and never quote the file.
 
 use std::{collections::BTreeMap, path::Path};
 
@@ -30,20 +30,33 @@ impl StaticTokens {
     /// The error names a line, the first is 1, and what is wrong with it.
     fn parse(text: &str) -> Result<Self, (usize, &'static str)> {
         let mut by_digest = BTreeMap::new();
-        for (number, line) in text.lines().enumerate().filter(|(_, line)| !line.trim().is_empty() && !line.starts_with('#')) {
-            // Only groups may have commas in them, and they come last.
-            let fields: Vec<&str> = line.splitn(4, ',').map(|field| field.trim().trim_matches('"')).collect();
-            let [token, user, uid, groups @ ..] = fields.as_slice() else {
-                return Err((number + 1, "write TOKEN,USER,UID or TOKEN,USER,UID,\"GROUP,GROUP\""));
-            };
-            if token.is_empty() || user.is_empty() {
-                return Err((number + 1, "the token and the user may not be empty"));
+        for (number, line) in (1..).zip(text.trim_start_matches('\u{feff}').lines()) {
+            if line.trim().is_empty() || line.trim_start().starts_with('#') {
+                continue;
             }
-            let groups: Vec<&str> =
-                groups.iter().flat_map(|groups| groups.split(',')).map(str::trim).filter(|group| !group.is_empty()).collect();
+            let warn = |problem: &str| tracing::warn!("--token-auth-file, line {number}: {problem}");
+            let record = parse_record(line).ok_or((number, "invalid CSV quoting: quote the whole field and double any quote inside it"))?;
+            let fields: Vec<&str> = record.iter().collect();
+            let [token, user, uid, optional @ ..] = fields.as_slice() else {
+                return Err((number, "write TOKEN,USER,UID or TOKEN,USER,UID,\"GROUP,GROUP\""));
+            };
+            if token.is_empty() {
+                warn("the token is empty; skipping the line");
+                continue;
+            }
+            if user.is_empty() {
+                return Err((number, "the user name must not be empty"));
+            }
+            if optional.len() > 1 {
+                warn("ignoring columns after the fourth; write several groups as \"GROUP,GROUP\"");
+            }
+            let groups: Vec<&str> = optional.first().unwrap_or(&"").split(',').filter(|group| !group.is_empty()).collect();
+            if [token, user].into_iter().chain(&groups).any(|value| value.trim() != *value) {
+                warn("spaces around a token, user or group are part of its value");
+            }
             let identity = Identity { uid: (*uid).to_owned(), ..Identity::new(*user, &groups) };
             if by_digest.insert(digest(token), identity.known()).is_some() {
-                return Err((number + 1, "the token is there already"));
+                warn("duplicate token; this line replaces the earlier one");
             }
         }
         Ok(StaticTokens { by_digest })
@@ -54,24 +67,58 @@ impl StaticTokens {
     }
 }
 
+/// Parses one line, or returns `None` if its quoting violates RFC 4180.
+fn parse_record(line: &str) -> Option<csv::StringRecord> {
+    let mut reader = csv::ReaderBuilder::new().has_headers(false).from_reader(line.as_bytes());
+    let record = reader.records().next()?.ok()?;
+    // The csv crate guesses at stray and unclosed quotes, where kube-apiserver fails. A guess could
+    // yield the wrong identity, so the fields must encode back to the line.
+    let mut rest = line;
+    for field in &record {
+        let is_quoted = rest.starts_with('"') || field.contains('"');
+        let encoded = if is_quoted { format!("\"{}\"", field.replace('"', "\"\"")) } else { field.to_owned() };
+        rest = rest.strip_prefix(&encoded)?;
+        rest = rest.strip_prefix(',').unwrap_or(rest);
+    }
+    rest.is_empty().then_some(record)
+}
+
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests {
     use super::*;
 
     #[test]
-    fn lines_say_who_somebody_is() {
-        let tokens = StaticTokens::parse("# people\nt1,ann,7,\"dev, system:masters\"\n\nt2,bob,\nt3,eve,9,one\n").unwrap();
-        let told =
-            |token: &str| tokens.identity(token).map(|identity| (identity.user.clone(), identity.uid.clone(), identity.groups.join(" ")));
-        let of = |user: &str, uid: &str, groups: &str| Some((user.to_owned(), uid.to_owned(), groups.to_owned()));
-        assert_eq!(told("t1"), of("ann", "7", "dev system:masters system:authenticated"));
-        assert_eq!(told("t2"), of("bob", "", "system:authenticated"));
-        assert_eq!(told("t3"), of("eve", "9", "one system:authenticated"));
-        assert_eq!(told("t"), None);
-        for (text, why) in [("t1,ann", (1, "write TOKEN")), ("\n,ann,1", (2, "the token and")), ("t,a,1\nt,b,2", (2, "the token is"))] {
-            let (line, told) = StaticTokens::parse(text).unwrap_err();
-            assert!(line == why.0 && told.starts_with(why.1), "{text}");
+    fn records_are_parsed_as_csv() {
+        for (text, user, uid, groups) in [
+            ("t,\"Doe, Ann\",7\r\n", "Doe, Ann", "7", &[][..]),
+            (r#""t","a ""b""",,"dev, ops""#, "a \"b\"", "", &["dev", " ops"]),
+            (r#"t,ann,"7,system:masters""#, "ann", "7,system:masters", &[]),
+            ("t,eve,9,one,system:masters", "eve", "9", &["one"]),
+            ("t,a,1\n,x,1\nt, b ,2,", " b ", "2", &[]),
+            ("\u{feff}#u,old,1\n\nt,bob,", "bob", "", &[]),
+        ] {
+            let tokens = StaticTokens::parse(text).unwrap();
+            let expected = Identity { uid: uid.into(), ..Identity::new(user, groups) }.known();
+            assert_eq!(tokens.identity("t"), Some(&expected), "{text}");
+            assert_eq!(tokens.by_digest.len(), 1, "{text}");
+        }
+    }
+
+    #[test]
+    fn malformed_records_are_rejected_by_line() {
+        for (record, reason) in [
+            ("t,ann", "write TOKEN"),
+            (r#"t,"Doe, Ann""#, "write TOKEN"),
+            ("t,,1", "user name"),
+            (r#"t, "Doe, Ann",7"#, "quoting"),
+            (r#"t,a"b,7"#, "quoting"),
+            (r#"t,"a"b,7"#, "quoting"),
+            ("t,ann,7,\"dev\nu,bob,8,system:masters", "quoting"),
+            ("t,ann,7\ru,bob,8", "quoting"),
+        ] {
+            let (line, message) = StaticTokens::parse(&format!("# users\n\n{record}\n")).unwrap_err();
+            assert!(line == 3 && message.contains(reason), "{record}: line {line}: {message}");
         }
     }
 }
