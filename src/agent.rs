@@ -122,7 +122,7 @@ async fn join(options: &AgentOptions, server: Server, name: &str, state: &Path, 
     let entry = piecework_join::Options {
         server,
         token: options.token_file.as_deref().map(token_of).transpose()?.flatten(),
-        trust: Trust { certificate: options.ca_file.as_deref().map(read).transpose()?, hash: options.ca_cert_hash.clone() },
+        trust: Trust { certificate: options.ca_file.as_deref().map(read).transpose()?, hashes: options.ca_cert_hash.clone() },
         directory: state.join("node-identity"),
         node_name: name.to_owned(),
         address,

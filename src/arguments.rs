@@ -136,9 +136,10 @@ pub struct AgentOptions {
     /// Certificate (PEM) of the server's authority. Without it, the token's signature under the server's description counts.
     #[arg(long, value_name = "FILE")]
     pub ca_file: Option<PathBuf>,
-    /// The hash of the authority's key (`piecework token create` prints it): any other authority is refused.
-    #[arg(long, value_name = "sha256:HEX", value_parser = parse_hash)]
-    pub ca_cert_hash: Option<String>,
+    /// Trust only the CA with this public key hash (`piecework token create` prints it). Repeat
+    /// the flag to pin several CAs.
+    #[arg(long, value_name = "sha256:HEX", value_delimiter = ',', value_parser = parse_hash)]
+    pub ca_cert_hash: Vec<String>,
     /// Name of this machine's Node [default: the host name].
     #[arg(long, value_name = "NAME", value_parser = parse_node_name)]
     pub node_name: Option<String>,

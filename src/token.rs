@@ -41,7 +41,7 @@ async fn create(options: TokenCreateOptions) -> anyhow::Result<()> {
     let config =
         cluster_of(&kubeconfig).await.context("name the data directory of a server with --data-dir, or a file with --kubeconfig")?;
     let url = config.cluster_url.to_string();
-    let authority = config.root_cert.as_ref().and_then(|chain| chain.first()).map(|der| certificate_pem(der));
+    let pin = pin_flags(config.root_cert.as_deref().unwrap_or_default())?;
     let client = verbs::connect(config)?;
 
     let ttl = SignedDuration::try_from(options.ttl).context("--ttl")?;
@@ -52,10 +52,6 @@ async fn create(options: TokenCreateOptions) -> anyhow::Result<()> {
     let secrets: Api<Secret> = Api::namespaced(client, NAMESPACE);
     secrets.create(&PostParams::default(), &secret).await.context("create the token")?;
     writeln!(std::io::stdout(), "{}.{}", token.id, token.secret).context("write the token to standard output")?;
-    let pin = match authority.as_deref().map(piecework_join::trust::hash) {
-        Some(Ok(hash)) => format!(" --ca-cert-hash {hash}"),
-        _ => String::new(),
-    };
     let url = for_others(url.trim_end_matches('/'));
     let _ = writeln!(stderr(), "on the other machine: piecework agent --server {url} --token-file FILE{pin}");
     if ["://127.", "://localhost", "://[::1]"].iter().any(|loopback| url.contains(loopback)) {
@@ -67,9 +63,10 @@ async fn create(options: TokenCreateOptions) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn certificate_pem(der: &[u8]) -> String {
-    use base64::{Engine, engine::general_purpose::STANDARD};
-    format!("-----BEGIN CERTIFICATE-----\n{}\n-----END CERTIFICATE-----\n", STANDARD.encode(der))
+/// Pins every CA of the kubeconfig (DER): any of them may have signed the server's certificate.
+fn pin_flags(cas: &[Vec<u8>]) -> anyhow::Result<String> {
+    let flags = cas.iter().map(|der| piecework_join::trust::hash(der).map(|hash| format!(" --ca-cert-hash {hash}")));
+    flags.collect::<Result<String, _>>().map_err(anyhow::Error::msg).context("read the CA bundle of the kubeconfig")
 }
 
 /// So many characters from the kernel's generator, each as likely as any other.
@@ -93,6 +90,14 @@ fn random(length: usize) -> anyhow::Result<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn every_ca_is_pinned() {
+        let cas = ["a", "b"].map(|name| rcgen::generate_simple_self_signed([name.to_owned()]).unwrap().cert.der().to_vec());
+        let flags = pin_flags(&cas).unwrap();
+        assert!(cas.iter().all(|der| flags.contains(&piecework_join::trust::hash(der).unwrap())), "{flags}");
+        assert!(pin_flags(&[vec![0]]).is_err());
+    }
 
     #[test]
     fn tokens_are_well_formed_and_new() {

@@ -66,7 +66,7 @@ pub struct Options {
 pub struct Membership {
     /// With the rights of the node; its certificate changes under it.
     pub client: Client,
-    /// Of the authority that signed everything.
+    /// PEM bundle of the trusted CAs, after pinning.
     pub ca_pem: String,
     /// For the agent's server; empty until the first was issued.
     pub serving: Arc<Current>,
@@ -99,16 +99,14 @@ pub async fn enter(options: Options, clock: Arc<dyn Clock>) -> Result<Membership
 }
 
 async fn try_once(options: &Options, files: &Files, clock: &Arc<dyn Clock>) -> Result<Membership, Error> {
-    let ca_pem = match files.authority()? {
-        // It was made sure of when it was written; what is given now must still say the same.
-        Some(known) => options.trust.check(&known).map(|()| known)?,
-        None => {
-            let token = options.token.as_ref();
-            let found = trust::find(&options.server, &options.trust, token).await?;
-            files.write_authority(&found)?;
-            found
-        }
+    let stored = files.authority()?;
+    let ca_pem = match &stored {
+        Some(stored) => options.trust.revalidate(stored)?,
+        None => trust::find(&options.server, &options.trust, options.token.as_ref()).await?,
     };
+    if stored.as_ref() != Some(&ca_pem) {
+        files.write_authority(&ca_pem)?;
+    }
     let own = Arc::new(Current::new(Purpose::Client.name()));
     let known = files.certificate(Purpose::Client)?;
     let usable = known.filter(|known| known.is_for(&request::user(&options.node_name)) && !known.expired(clock.now()));

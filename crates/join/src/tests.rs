@@ -61,6 +61,11 @@ struct Cluster {
 }
 
 async fn cluster() -> Cluster {
+    cluster_publishing("").await
+}
+
+/// Starts a cluster whose `cluster-info` lists `other_ca` before the CA that signed the server.
+async fn cluster_publishing(other_ca: &str) -> Cluster {
     let directory = tempfile::tempdir().unwrap();
     let pki = Pki::open(&directory.path().join("pki")).unwrap();
     let store = EmbeddedStore::open(&directory.path().join("store"), EmbeddedOptions::default()).unwrap();
@@ -74,7 +79,7 @@ async fn cluster() -> Cluster {
     })
     .await
     .unwrap();
-    api.publish_root_ca(&pki.ca_pem).await.unwrap();
+    api.publish_root_ca(&format!("{other_ca}{}", pki.ca_pem)).await.unwrap();
     let tls = pki.server_config(&[]).unwrap();
     let (stop, stopped) = watch::channel(false);
     let mut tasks = JoinSet::new();
@@ -160,7 +165,7 @@ async fn a_token_becomes_certificates_that_are_kept() {
     let other = Options { node_name: "n2".into(), ..cluster.options(None) };
     assert!(matches!(cluster.enter(other).await, Err(Error::Given(_))));
     // Another cluster's authority.
-    let elsewhere = Options { trust: Trust { hash: Some("sha256:00".into()), ..Trust::default() }, ..cluster.options(None) };
+    let elsewhere = Options { trust: Trust { hashes: vec!["sha256:00".into()], ..Trust::default() }, ..cluster.options(None) };
     assert!(matches!(cluster.enter(elsewhere).await, Err(Error::Untrusted(_))));
 }
 
@@ -241,9 +246,9 @@ async fn who_shows_the_wrong_token_is_told_so() {
     let own = hash(&cluster.ca);
     // Made sure of by the token's signature, by a file; the hash holds in both cases.
     let wrong =
-        Options { trust: Trust { hash: Some(own.clone()), ..Trust::default() }, ..cluster.options(Some("abcdef.0123456789abcdee")) };
+        Options { trust: Trust { hashes: vec![own.clone()], ..Trust::default() }, ..cluster.options(Some("abcdef.0123456789abcdee")) };
     assert!(matches!(cluster.enter(wrong).await, Err(Error::Untrusted(_))), "the signature is another's");
-    let file = Trust { certificate: Some(cluster.ca.clone()), hash: Some(own) };
+    let file = Trust { certificate: Some(cluster.ca.clone()), hashes: vec![own] };
     let wrong = Options { trust: file.clone(), ..cluster.options(Some("abcdef.0123456789abcdee")) };
     assert!(matches!(cluster.enter(wrong).await, Err(Error::Refused(why)) if why.contains("401")));
     let right = Options { trust: file, ..cluster.options(Some(TOKEN)) };
@@ -253,10 +258,57 @@ async fn who_shows_the_wrong_token_is_told_so() {
     let secrets: Api<Secret> = Api::namespaced(cluster.admin.clone(), "kube-system");
     secrets.delete("bootstrap-token-abcdef", &DeleteParams::default()).await.unwrap();
     let late = Options { node_name: "n3".into(), directory: cluster.directory.path().join("late"), ..cluster.options(Some(TOKEN)) };
-    let late = Options { trust: Trust { certificate: Some(cluster.ca.clone()), hash: None }, ..late };
+    let late = Options { trust: Trust { certificate: Some(cluster.ca.clone()), hashes: Vec::new() }, ..late };
     assert!(matches!(cluster.enter(late).await, Err(Error::Refused(why)) if why.contains("401")));
 }
 
 fn hash(pem: &str) -> String {
-    trust::hash(pem).unwrap()
+    trust::hash(pem::parse(pem).unwrap().contents()).unwrap()
+}
+
+fn generate_ca() -> String {
+    Pki::open(tempfile::tempdir().unwrap().path()).unwrap().ca_pem
+}
+
+#[tokio::test]
+async fn only_pinned_cas_of_a_bundle_are_trusted() {
+    let other = generate_ca();
+    let cluster = cluster_publishing(&other).await;
+    let bundle = format!("{other}{}", cluster.ca);
+    cluster.make_token().await;
+    // Also waits until `cluster-info` is signed, so single attempts suffice below.
+    assert_eq!(cluster.enter(cluster.options(Some(TOKEN))).await.unwrap().ca_pem, bundle);
+    let clock: Arc<dyn Clock> = Arc::new(SystemClock);
+    for source in ["cluster-info", "file", "stored"] {
+        for pinned in [vec![other.as_str()], vec![cluster.ca.as_str()], vec![other.as_str(), cluster.ca.as_str()]] {
+            let directory = tempfile::tempdir().unwrap();
+            let files = Files::open(directory.path()).unwrap();
+            if source == "stored" {
+                files.write_authority(&bundle).unwrap();
+            }
+            let trust =
+                Trust { certificate: (source == "file").then(|| bundle.clone()), hashes: pinned.iter().map(|ca| hash(ca)).collect() };
+            let joined = try_once(&Options { trust, ..cluster.options(Some(TOKEN)) }, &files, &clock).await.map(|joined| joined.ca_pem);
+            if pinned.contains(&cluster.ca.as_str()) {
+                assert_eq!(joined.unwrap(), pinned.concat(), "{source}");
+            } else {
+                let error = joined.unwrap_err().to_string();
+                assert!(error.contains("invalid peer certificate"), "{source}: {error}");
+            }
+            assert_eq!(files.authority().unwrap(), Some(pinned.concat()), "{source}");
+        }
+    }
+}
+
+#[test]
+fn a_ca_file_replaces_a_stored_bundle_that_it_overlaps() {
+    let (old, new) = (generate_ca(), generate_ca());
+    let both = format!("{new}{old}");
+    let restart = |file: &str, stored: &str| Trust { certificate: Some(file.into()), hashes: Vec::new() }.revalidate(stored);
+    assert_eq!(restart(&both, &old).unwrap(), both);
+    assert_eq!(restart(&new, &both).unwrap(), new);
+    assert!(matches!(restart(&new, &old), Err(Error::Untrusted(_))));
+    for malformed in ["", &both[..both.len() - 100]] {
+        assert!(matches!(restart(malformed, &new), Err(Error::Given(_))));
+    }
 }

@@ -7,6 +7,7 @@
 use base64::{Engine, engine::general_purpose::STANDARD};
 use k8s_openapi::api::core::v1::ConfigMap;
 use kube::Api;
+use pem::{EncodeConfig, LineEnding, Pem};
 use piecework_api::bootstrap_token::{CLUSTER_INFO, CLUSTER_INFO_NAMESPACE, KUBECONFIG, SIGNATURE_PREFIX, Token};
 use piecework_client::any_certificate;
 use rustls::pki_types::{CertificateDer, pem::PemObject};
@@ -18,49 +19,82 @@ use crate::{
     connection::{self, Server},
 };
 
-/// What was said about the authority.
+/// The operator's constraints on which CAs to trust.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Trust {
-    /// Its certificate (PEM).
+    /// The PEM bundle from `--ca-file`.
     pub certificate: Option<String>,
-    /// `sha256:` and the hash of its public key, as kubeadm writes it.
-    pub hash: Option<String>,
+    /// Pins from `--ca-cert-hash`, in the format of [`hash`]. Empty means no pinning.
+    pub hashes: Vec<String>,
 }
 
-/// `sha256:HEX` of an authority's public key (SubjectPublicKeyInfo).
+/// Returns kubeadm's pin for a certificate: `sha256:HEX` of its SubjectPublicKeyInfo.
 ///
 /// # Errors
-/// When the text holds no certificate.
-pub fn hash(pem: &str) -> Result<String, String> {
-    let der = CertificateDer::from_pem_slice(pem.as_bytes()).map_err(|error| format!("certificate: {error}"))?;
-    let (_, certificate) = X509Certificate::from_der(&der).map_err(|error| format!("certificate: {error}"))?;
+/// Fails if `der` is not an X.509 certificate.
+pub fn hash(der: &[u8]) -> Result<String, String> {
+    let (_, certificate) = X509Certificate::from_der(der).map_err(|error| format!("invalid certificate: {error}"))?;
     Ok(format!("sha256:{}", hex::encode(Sha256::digest(certificate.public_key().raw))))
 }
 
+struct CaCertificate {
+    hash: String,
+    pem: Pem,
+}
+
+/// Parses every certificate of a bundle. `source` names the bundle in errors.
+fn parse_bundle(bundle: &str, source: &str) -> Result<Vec<CaCertificate>, Error> {
+    let invalid = |reason: String| Error::Given(format!("{source}: {reason}"));
+    let mut certificates = Vec::new();
+    for der in CertificateDer::pem_slice_iter(bundle.as_bytes()) {
+        let der = der.map_err(|error| invalid(format!("invalid PEM: {error}")))?;
+        certificates.push(CaCertificate { hash: hash(&der).map_err(invalid)?, pem: Pem::new("CERTIFICATE", der.to_vec()) });
+    }
+    if certificates.is_empty() {
+        return Err(invalid("no PEM certificate found".into()));
+    }
+    Ok(certificates)
+}
+
 impl Trust {
-    /// Whether an authority is the one that was meant.
+    /// Returns the pinned certificates of `bundle`, or all of them if there are no pins.
     ///
-    /// # Errors
-    /// When it is not.
-    pub fn check(&self, pem: &str) -> Result<(), Error> {
-        let own = hash(pem).map_err(Error::Untrusted)?;
-        let given = self.certificate.as_deref().map(hash).transpose().map_err(|why| Error::Given(format!("--ca-file: {why}")))?;
-        for (wanted, how) in [(given, "--ca-file"), (self.hash.clone(), "--ca-cert-hash")] {
-            if wanted.as_ref().is_some_and(|wanted| !wanted.eq_ignore_ascii_case(&own)) {
-                return Err(Error::Untrusted(format!(
-                    "the authority's key is {own}, not the one of {how}: this is another cluster, or somebody in between (certificates of an earlier cluster are removed with the data directory's `node-identity`)"
-                )));
-            }
+    /// They are re-encoded so that no unchecked text reaches a trust store.
+    fn select(&self, bundle: &str, source: &str) -> Result<String, Error> {
+        let is_trusted = |ca: &CaCertificate| self.hashes.is_empty() || self.hashes.iter().any(|pin| pin.eq_ignore_ascii_case(&ca.hash));
+        let (trusted, ignored): (Vec<_>, Vec<_>) = parse_bundle(bundle, source)?.into_iter().partition(is_trusted);
+        let ignored = ignored.into_iter().map(|ca| ca.hash).collect::<Vec<_>>().join(", ");
+        if trusted.is_empty() {
+            return Err(Error::Untrusted(format!(
+                "no CA in {source} matches --ca-cert-hash (found {ignored}); check the hash and --server"
+            )));
         }
-        Ok(())
+        if !ignored.is_empty() {
+            tracing::warn!("ignoring CAs in {source} that --ca-cert-hash does not pin: {ignored}");
+        }
+        let config = EncodeConfig::new().set_line_ending(LineEnding::LF);
+        Ok(trusted.iter().map(|ca| pem::encode_config(&ca.pem, config)).collect())
+    }
+
+    /// Returns the bundle to trust on a restart, given the one that an earlier run stored.
+    ///
+    /// `--ca-file` replaces the stored bundle if the two share a key, which allows CA rotation but
+    /// not an accidental move to another cluster.
+    pub(crate) fn revalidate(&self, stored: &str) -> Result<String, Error> {
+        const SOURCE: &str = "the data directory's `node-identity` (remove it to join another cluster)";
+        let Some(file) = &self.certificate else { return self.select(stored, SOURCE) };
+        let (old, new) = (parse_bundle(stored, SOURCE)?, parse_bundle(file, "--ca-file")?);
+        if !old.iter().any(|old| new.iter().any(|new| new.hash == old.hash)) {
+            return Err(Error::Untrusted(format!("no CA in {SOURCE} matches --ca-file")));
+        }
+        self.select(file, "--ca-file")
     }
 }
 
 /// The authority of a server that was not met before.
 pub(crate) async fn find(server: &Server, trust: &Trust, token: Option<&Token>) -> Result<String, Error> {
     if let Some(pem) = &trust.certificate {
-        trust.check(pem)?;
-        return Ok(pem.clone());
+        return trust.select(pem, "--ca-file");
     }
     let token = token.ok_or_else(|| Error::Given("to join, a bootstrap token is needed (--token-file)".into()))?;
     // Whoever answers: what it says counts only by the signature.
@@ -68,8 +102,7 @@ pub(crate) async fn find(server: &Server, trust: &Trust, token: Option<&Token>) 
     let api: Api<ConfigMap> = Api::namespaced(connection::client(server, tls, None), CLUSTER_INFO_NAMESPACE);
     let info = api.get(CLUSTER_INFO).await.map_err(|error| connection::error("read the cluster's description", error))?;
     let pem = signed_authority(&info, token)?;
-    trust.check(&pem)?;
-    Ok(pem)
+    trust.select(&pem, CLUSTER_INFO)
 }
 
 /// The authority in a description that a holder of the token signed.

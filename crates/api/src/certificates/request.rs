@@ -87,6 +87,11 @@ impl Names {
 
 fn der(pem: &str) -> Result<Vec<u8>, String> {
     let wrong = || "PEM block type must be CERTIFICATE REQUEST".to_owned();
+    // PEM parsers disagree on which blocks to skip, so with several blocks the approver could
+    // review a different request from the one that is signed.
+    if pem.matches("-----BEGIN").count() > 1 {
+        return Err("the certificate request must contain exactly one PEM block".into());
+    }
     let (_, rest) = pem.split_once(BEGIN).ok_or_else(wrong)?;
     let (body, _) = rest.split_once(END).ok_or_else(wrong)?;
     let text: String = body.split_whitespace().collect();
@@ -130,6 +135,8 @@ mod tests {
             (other.as_str(), "block type"),
             (&format!("{BEGIN}\n!!\n{END}"), "base64"),
             (&format!("{BEGIN}\nAAAA\n{END}"), "cannot parse"),
+            (&FROM_OPENSSL.repeat(2), "exactly one"),
+            (&format!("{other}{FROM_OPENSSL}"), "exactly one"),
             (&forged, "signature"),
         ] {
             let refused = Request::parse(text).unwrap_err();

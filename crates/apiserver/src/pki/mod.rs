@@ -3,6 +3,7 @@
 //! In: a data directory. Out: PEM texts and TLS configurations, always with the ring provider. Never: a private key readable by others; a
 //! certificate of a CA that is not ours trusted.
 
+mod bundle;
 mod error;
 mod files;
 mod issue;
@@ -48,7 +49,8 @@ const LOOPBACK_NAMES: [&str; 3] = ["localhost", "127.0.0.1", "::1"];
 /// The certificate authority of one data directory.
 #[derive(Clone)]
 pub struct Pki {
-    /// The CA's certificate.
+    /// The certificates of `ca.crt`, the signing CA first. Only that one authenticates peers of the
+    /// API server; the others are published for clients.
     pub ca_pem: String,
     directory: PathBuf,
     ca_key_pem: String,
@@ -88,9 +90,11 @@ impl Pki {
                 (ca_pem, key_pem)
             }
         };
-        let pki = Pki { ca_pem, directory, ca_key_pem };
-        let advice = |error: Error| format!("{}: {error}; restore it, or remove {}", certificate.display(), pki.directory.display());
-        pki.issuer().map_err(|error| Error::Directory(advice(error)))?;
+        let advice =
+            |error: Error| Error::Directory(format!("{}: {error}; restore it, or remove {}", certificate.display(), directory.display()));
+        let ca_pem = bundle::normalize(&ca_pem, &ca_key_pem).map_err(advice)?;
+        let pki = Pki { ca_pem, directory: directory.clone(), ca_key_pem };
+        pki.issuer().map_err(advice)?;
         if issue::Period::of(&certificate_der(&pki.ca_pem)?)?.ends_soon(clock::now()) {
             return Err(Error::Directory(format!(
                 "the CA certificate {} is at its end by this machine's clock ({:.0}); if that is right, stop everything that uses it and remove {}",
@@ -164,7 +168,7 @@ impl Pki {
 
     fn server(&self, names: &[String], only: Option<&'static str>) -> Result<rustls::ServerConfig, Error> {
         let certificates = self.server_certificates(names)?;
-        tls::server(certificate_der(&self.ca_pem)?, certificates, only)
+        tls::server(vec![certificate_der(&self.ca_pem)?], certificates, only)
     }
 
     /// The first is the one on disk, if that is good. Those that follow it while the server runs are not written: the next start makes its
@@ -217,7 +221,7 @@ impl Pki {
     /// # Errors
     /// When `ca_pem` is no certificate.
     pub fn agent_config_with(ca_pem: &str, certificates: Arc<dyn ResolvesServerCert>) -> Result<rustls::ServerConfig, Error> {
-        tls::server(certificate_der(ca_pem)?, certificates, Some(AGENT_CLIENTS))
+        tls::server(bundle::parse(ca_pem)?, certificates, Some(AGENT_CLIENTS))
     }
 
     /// Distinguishes sets of names, and certificates of an earlier CA.

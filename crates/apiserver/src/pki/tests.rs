@@ -157,3 +157,16 @@ fn a_kubeconfig_is_yaml_with_all_parts() {
     let data = value["clusters"][0]["cluster"]["certificate-authority-data"].as_str().unwrap();
     assert_eq!(STANDARD.decode(data).unwrap(), pki.ca_pem.as_bytes());
 }
+
+#[test]
+fn the_signing_ca_is_found_in_a_bundle_and_keys_are_not_published() {
+    let dir = tempfile::tempdir().unwrap();
+    let own = Pki::open(dir.path()).unwrap();
+    let (other, _) = issue::authority("other", clock::now()).unwrap();
+    let reopen = |bundle: String| {
+        std::fs::write(dir.path().join("pki/ca.crt"), bundle).unwrap();
+        Pki::open(dir.path()).map(|pki| pki.ca_pem)
+    };
+    assert_eq!(reopen(format!("{other}{}{}", own.ca_pem, own.ca_key_pem)).unwrap(), format!("{}{other}", own.ca_pem));
+    assert!(reopen(other).unwrap_err().to_string().contains("no certificate matches ca.key"));
+}

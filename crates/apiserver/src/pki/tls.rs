@@ -19,20 +19,22 @@ pub(super) fn provider() -> Arc<CryptoProvider> {
     Arc::new(ring::default_provider())
 }
 
-fn roots(ca: CertificateDer<'static>) -> Result<RootCertStore, Error> {
+fn roots(cas: Vec<CertificateDer<'static>>) -> Result<RootCertStore, Error> {
     let mut roots = RootCertStore::empty();
-    roots.add(ca).map_err(invalid("CA certificate"))?;
+    for ca in cas {
+        roots.add(ca).map_err(invalid("CA certificate"))?;
+    }
     Ok(roots)
 }
 
 /// Client certificates are verified when they are shown; without one the caller is anonymous. `only`: none is served but members of that
 /// group.
 pub(super) fn server(
-    ca: CertificateDer<'static>,
+    cas: Vec<CertificateDer<'static>>,
     certificates: Arc<dyn ResolvesServerCert>,
     only: Option<&'static str>,
 ) -> Result<ServerConfig, Error> {
-    let builder = WebPkiClientVerifier::builder_with_provider(Arc::new(roots(ca)?), provider());
+    let builder = WebPkiClientVerifier::builder_with_provider(Arc::new(roots(cas)?), provider());
     let builder = if only.is_some() { builder } else { builder.allow_unauthenticated() };
     let verifier = builder.build().map_err(invalid("client verification"))?;
     let verifier = match only {
@@ -50,5 +52,5 @@ pub(super) fn server(
 
 pub(super) fn client(ca: CertificateDer<'static>, certificates: Arc<dyn ResolvesClientCert>) -> Result<ClientConfig, Error> {
     let builder = ClientConfig::builder_with_provider(provider()).with_safe_default_protocol_versions().map_err(invalid("TLS"))?;
-    Ok(builder.with_root_certificates(roots(ca)?).with_client_cert_resolver(certificates))
+    Ok(builder.with_root_certificates(roots(vec![ca])?).with_client_cert_resolver(certificates))
 }
