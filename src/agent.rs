@@ -140,7 +140,7 @@ fn node_options(
     registered: oneshot::Sender<()>,
     host_shutdown: HostShutdown,
 ) -> anyhow::Result<piecework_node::Options> {
-    let service_range = cluster_ip::range().parse().map_err(anyhow::Error::msg)?;
+    let service_range = options.service_cidr.map_or_else(|| cluster_ip::range().parse(), Ok).map_err(anyhow::Error::msg)?;
     let registration = Registration {
         identity: data_directory::identity(state)?,
         address: joined.address,
@@ -148,6 +148,7 @@ fn node_options(
         labels: options.node_labels.iter().cloned().collect(),
         taints: options.register_with_taints.clone(),
         lease_seconds: options.node_lease_duration.as_secs().try_into().context("--node-lease-duration")?,
+        wait_for_pod_cidr: options.wait_for_pod_cidr,
     };
     Ok(piecework_node::Options {
         node_name: name.to_owned(),

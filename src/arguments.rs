@@ -149,6 +149,14 @@ pub struct AgentOptions {
     /// Port on which the server reaches this agent; 0 picks a free one.
     #[arg(long, value_name = "PORT", default_value_t = 10250)]
     pub port: u16,
+    /// The cluster's Service IP range: kube-apiserver's --service-cluster-ip-range
+    /// [default: 10.96.0.0/16, the range of `piecework server`].
+    #[arg(long, value_name = "CIDR")]
+    pub service_cidr: Option<piecework_runtime::forwarding::AddressRange>,
+    /// Wait for the cluster to assign the Node's spec.podCIDR instead of choosing one. Use this
+    /// when kube-controller-manager runs with --allocate-node-cidrs.
+    #[arg(long)]
+    pub wait_for_pod_cidr: bool,
     /// Labels of the Node, set whenever the agent starts.
     #[arg(long, value_name = "KEY=VALUE", value_delimiter = ',', value_parser = parse_label)]
     pub node_labels: Vec<(String, String)>,

@@ -1,10 +1,11 @@
 //! piecework beside Kubernetes' own programs: the same requests get the same answers, and Jobs end the same, whose server and whose
 //! controller it may be.
 //!
-//! In: what `scripts/kubernetes` has installed. Out: the program's exit code. Never: a container; a difference that is not written down
+//! In: what `scripts/kubernetes` has installed. Out: the program's exit code. Never: a difference that is not written down
 //! with its reason.
 #![allow(clippy::unwrap_used)]
 
+mod agent;
 mod answers;
 mod changes;
 mod difference;
@@ -16,9 +17,13 @@ mod etcd_fixture;
 #[path = "../fixture/mod.rs"]
 mod fixture;
 mod job_controller;
+mod kubeadm;
 #[path = "../fixture/kubernetes.rs"]
 #[allow(dead_code)]
 mod kubernetes;
+#[path = "../fixture/machines.rs"]
+#[allow(dead_code)]
+mod machines;
 mod variants;
 
 use std::{path::Path, process::Command};
@@ -35,7 +40,9 @@ fn main() {
         trial("Jobs end the same with either server and either controller", Kubernetes::start, job_controller::compare),
         trial("our node agent works for upstream, in a measurement that spares clusters with nodes", Kubernetes::start, measure),
     ];
-    libtest_mimic::run(&Arguments::from_args(), trials.map(|trial| trial.with_ignored_flag(!is_possible)).into()).exit();
+    let mut trials = Vec::from(trials.map(|trial| trial.with_ignored_flag(!is_possible)));
+    trials.push(agent::trial().with_ignored_flag(!is_possible || !fixture::is_root()));
+    libtest_mimic::run(&Arguments::from_args(), trials).exit();
 }
 
 fn trial(name: &str, start: fn(Etcd) -> Kubernetes, check: impl AsyncFnOnce(&Kubernetes) + Send + 'static) -> Trial {

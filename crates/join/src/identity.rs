@@ -102,11 +102,24 @@ impl Identity {
 pub struct Current {
     what: &'static str,
     identity: watch::Sender<Option<Identity>>,
+    /// Presented to TLS clients while `identity` is empty.
+    fallback: Option<Identity>,
 }
 
 impl Current {
     pub fn new(what: &'static str) -> Self {
-        Current { what, identity: watch::Sender::default() }
+        Current { what, identity: watch::Sender::default(), fallback: None }
+    }
+
+    /// Serves a self-signed certificate for `names` until one is issued.
+    ///
+    /// Kubernetes does not approve serving certificates automatically, and kube-apiserver does not
+    /// verify them by default. Kubelets rely on the same.
+    pub(crate) fn with_self_signed(self, names: Vec<String>) -> Result<Self, String> {
+        let generated =
+            rcgen::generate_simple_self_signed(names).map_err(|error| format!("generate a self-signed certificate: {error}"))?;
+        let fallback = Identity::parse(&(generated.cert.pem() + &generated.signing_key.serialize_pem()))?;
+        Ok(Current { fallback: Some(fallback), ..self })
     }
 
     pub fn get(&self) -> Option<Identity> {
@@ -151,6 +164,6 @@ impl ResolvesClientCert for Current {
 
 impl ResolvesServerCert for Current {
     fn resolve(&self, _: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
-        self.get().map(|identity| identity.key)
+        self.get().or_else(|| self.fallback.clone()).map(|identity| identity.key)
     }
 }

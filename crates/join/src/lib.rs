@@ -68,7 +68,7 @@ pub struct Membership {
     pub client: Client,
     /// PEM bundle of the trusted CAs, after pinning.
     pub ca_pem: String,
-    /// For the agent's server; empty until the first was issued.
+    /// For the agent's server; self-signed until the first is issued.
     pub serving: Arc<Current>,
     files: Files,
     own: Arc<Current>,
@@ -124,7 +124,8 @@ async fn try_once(options: &Options, files: &Files, clock: &Arc<dyn Clock>) -> R
         }
     }
     let client = connection::with_certificate(&options.server, &ca_pem, own.clone())?;
-    let serving = Arc::new(Current::new(Purpose::Serving.name()));
+    let names = vec![options.node_name.clone(), options.address.to_string()];
+    let serving = Arc::new(Current::new(Purpose::Serving.name()).with_self_signed(names).map_err(Error::Given)?);
     if let Some(known) = files.certificate(Purpose::Serving)?
         && known.is_for(&request::user(&options.node_name))
         && known.names(options.address)

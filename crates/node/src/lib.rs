@@ -4,6 +4,7 @@
 //! Never: the store; a decision outside `pod`, `pressure` and `shell::admission`.
 
 mod accept;
+mod authorization;
 mod cached_pods;
 pub mod elapsed;
 mod error;
@@ -37,6 +38,7 @@ use logs::server;
 use machine::facts::Facts;
 use machine::heartbeat::Heartbeat;
 use machine::node::Announcement;
+use network::prerequisites::Prerequisites;
 use network::ready::Network;
 use registration::Registration;
 use shell::context::Context;
@@ -127,6 +129,7 @@ pub async fn run(
     informer.add_handler(move |_| changed.send_replace(()));
     let network = Network::new(Arc::clone(&runtime), options.node_name.clone(), options.cluster.clone(), cache.clone(), host_ports_changed);
     let context = Arc::new(Context::new(&options, &facts, client.clone(), runtime, images.into(), clock, network));
+    let prerequisites = Prerequisites::new(&options, client.clone());
     let kept_files = Arc::new(logs::Room::new(limits::LOG_FILES_KEPT));
     let router = server::router(server::Logs { context: Arc::clone(&context), pods: cache.clone(), changes, kept_files });
 
@@ -143,6 +146,7 @@ pub async fn run(
             if keeps_house {
                 keeper.begin().await;
             }
+            prerequisites.report(&obstacle).await;
             heartbeat.announce().await
         } => node,
     };
@@ -150,10 +154,16 @@ pub async fn run(
         // Whoever does not wait any more does not mind.
         let _ = registered.send(());
     }
-    let own = tokio::select! {
-        biased;
-        own = join_networks(&context, &node, address) => own,
-        _ = shutdown.wait_for(|stop| *stop) => None,
+    // Runs beside the heartbeat and the Pod workers: the prerequisites may take indefinitely.
+    let networking = async {
+        prerequisites.wait(&obstacle).await;
+        let follow = async { network::follow::run(&context.network, client, join_networks(&context, &node, address).await).await };
+        let check = || async { context.runtime.obstacle().await.or_else(|| context.network.check_synced()) };
+        tokio::select! {
+            biased;
+            never = follow => never,
+            never = machine::readiness::watch(check, obstacle), if keeps_house => never,
+        }
     };
 
     let measured = shell::usage::watch(Arc::clone(&context), cache.clone());
@@ -162,11 +172,10 @@ pub async fn run(
     let result = tokio::select! {
         biased;
         result = agent => result,
-        never = network::follow::run(&context.network, client, own) => match never {},
+        never = networking => match never {},
         never = measured, if keeps_house => match never {},
         never = collected, if keeps_house => match never {},
         never = keeper.watch(), if keeps_house => match never {},
-        never = machine::readiness::watch(|| context.runtime.obstacle(), obstacle), if keeps_house => match never {},
         // Without a farewell: the Node is the other one's.
         superseded = heartbeat.run(&node) => {
             // So are its Pods: nobody would ever end what runs of them here.
@@ -175,7 +184,7 @@ pub async fn run(
             }
             return Err(superseded);
         }
-        never = server::serve(listener, options.tls, router) => match never {},
+        never = server::serve(listener, options.tls, router, &context) => match never {},
     };
     heartbeat.farewell(&node).await;
     result

@@ -211,7 +211,7 @@ pub const LOG_KEEP_PERIOD: Duration = Duration::from_millis(5);
 pub const LOG_LINE_BYTES: usize = 1024 * 1024;
 /// A client must finish its TLS handshake with the logs server within this time.
 pub const TLS_HANDSHAKE: Duration = Duration::from_secs(10);
-/// Connections to the agent's server that have not shown a certificate yet; for one more the oldest is closed.
+/// Connections to the agent's server without an authorized request yet; for one more the oldest is closed.
 pub const TLS_HANDSHAKES: usize = 2048;
 /// Silence that ends the output of a program executed in a container once it has ended: one that it left behind may hold its streams open.
 pub const EXEC_OUTPUT_GRACE: Duration = Duration::from_secs(1);

@@ -24,6 +24,8 @@ pub struct Registration {
     pub taints: Vec<Taint>,
     /// How long the node may be silent until its Lease is old; it renews it four times as often.
     pub lease_seconds: i32,
+    /// Whether the cluster assigns `spec.podCIDR`, so that the agent must not choose one.
+    pub wait_for_pod_cidr: bool,
 }
 
 impl Default for Registration {
@@ -35,6 +37,7 @@ impl Default for Registration {
             labels: BTreeMap::new(),
             taints: Vec::new(),
             lease_seconds: LEASE_SECONDS,
+            wait_for_pod_cidr: false,
         }
     }
 }

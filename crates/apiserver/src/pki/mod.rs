@@ -8,7 +8,6 @@ mod error;
 mod files;
 mod issue;
 mod kubeconfig;
-mod peer;
 mod renewed;
 mod requested;
 mod shared;
@@ -38,11 +37,10 @@ use sha2::{Digest, Sha256};
 use crate::clock;
 use error::invalid;
 use renewed::{Issued, Renewed};
+use tls::ClientAuth;
 
 /// Name of the CA in its certificate.
 const CA_NAME: &str = "piecework-ca";
-/// Whom node agents serve: the API server is a member.
-const AGENT_CLIENTS: &str = "system:masters";
 /// Names and addresses that every server certificate has.
 const LOOPBACK_NAMES: [&str; 3] = ["localhost", "127.0.0.1", "::1"];
 
@@ -154,21 +152,20 @@ impl Pki {
     /// # Errors
     /// When a name is no host name or address, or the files cannot be written.
     pub fn server_config(&self, names: &[String]) -> Result<rustls::ServerConfig, Error> {
-        self.server(names, None)
+        self.server(names, ClientAuth::Optional)
     }
 
-    /// The same for a node agent's server, through which containers are read and entered: it serves the API server (a member of
-    /// `system:masters`) only.
+    /// Builds the TLS configuration of the built-in node agent, which requires a client certificate.
     ///
     /// # Errors
     /// As `server_config`.
     pub fn agent_config(&self, names: &[String]) -> Result<rustls::ServerConfig, Error> {
-        self.server(names, Some(AGENT_CLIENTS))
+        self.server(names, ClientAuth::Required)
     }
 
-    fn server(&self, names: &[String], only: Option<&'static str>) -> Result<rustls::ServerConfig, Error> {
+    fn server(&self, names: &[String], client_auth: ClientAuth) -> Result<rustls::ServerConfig, Error> {
         let certificates = self.server_certificates(names)?;
-        tls::server(vec![certificate_der(&self.ca_pem)?], certificates, only)
+        tls::server(vec![certificate_der(&self.ca_pem)?], certificates, client_auth)
     }
 
     /// The first is the one on disk, if that is good. Those that follow it while the server runs are not written: the next start makes its
@@ -216,12 +213,13 @@ impl Pki {
         Ok(Arc::new(Renewed::new(first, sign)))
     }
 
-    /// What a node agent needs to serve the API server and nobody else, with whatever certificate `certificates` has at the moment.
+    /// Builds the TLS configuration of a joined node agent, which requires a client certificate
+    /// from any CA in `ca_pem`.
     ///
     /// # Errors
     /// When `ca_pem` is no certificate.
     pub fn agent_config_with(ca_pem: &str, certificates: Arc<dyn ResolvesServerCert>) -> Result<rustls::ServerConfig, Error> {
-        tls::server(bundle::parse(ca_pem)?, certificates, Some(AGENT_CLIENTS))
+        tls::server(bundle::parse(ca_pem)?, certificates, ClientAuth::Required)
     }
 
     /// Distinguishes sets of names, and certificates of an earlier CA.

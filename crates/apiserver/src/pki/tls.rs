@@ -13,7 +13,7 @@ use rustls::{
     server::{ResolvesServerCert, WebPkiClientVerifier},
 };
 
-use super::{Error, error::invalid, peer::OnlyGroup};
+use super::{Error, error::invalid};
 
 pub(super) fn provider() -> Arc<CryptoProvider> {
     Arc::new(ring::default_provider())
@@ -27,20 +27,21 @@ fn roots(cas: Vec<CertificateDer<'static>>) -> Result<RootCertStore, Error> {
     Ok(roots)
 }
 
-/// Client certificates are verified when they are shown; without one the caller is anonymous. `only`: none is served but members of that
-/// group.
+/// Whether a server requires a client certificate. One that is presented is always verified.
+#[derive(PartialEq)]
+pub(super) enum ClientAuth {
+    Optional,
+    Required,
+}
+
 pub(super) fn server(
     cas: Vec<CertificateDer<'static>>,
     certificates: Arc<dyn ResolvesServerCert>,
-    only: Option<&'static str>,
+    client_auth: ClientAuth,
 ) -> Result<ServerConfig, Error> {
     let builder = WebPkiClientVerifier::builder_with_provider(Arc::new(roots(cas)?), provider());
-    let builder = if only.is_some() { builder } else { builder.allow_unauthenticated() };
+    let builder = if client_auth == ClientAuth::Required { builder } else { builder.allow_unauthenticated() };
     let verifier = builder.build().map_err(invalid("client verification"))?;
-    let verifier = match only {
-        Some(group) => Arc::new(OnlyGroup { inner: verifier, group }),
-        None => verifier,
-    };
     let mut config = ServerConfig::builder_with_provider(provider())
         .with_safe_default_protocol_versions()
         .map_err(invalid("TLS"))?

@@ -203,9 +203,11 @@ async fn slow_callers_end() {
 }
 
 #[tokio::test]
-async fn a_node_agent_serves_the_api_server_only() {
+async fn a_node_agent_requires_a_certificate_from_its_ca_bundle() {
     let server = server().await;
-    let tls = Arc::new(server.pki.agent_config(&[]).unwrap());
+    let [second, foreign] = [(); 2].map(|()| crate::pki::Pki::open(tempfile::tempdir().unwrap().path()).unwrap());
+    let bundle = format!("{}{}", server.pki.ca_pem, second.ca_pem);
+    let tls = Arc::new(crate::pki::Pki::agent_config_with(&bundle, server.pki.agent_config(&[]).unwrap().cert_resolver).unwrap());
     // Both sides in this process: over a pipe, not a socket.
     let handshake = |client: rustls::ClientConfig| {
         let tls = tls.clone();
@@ -217,10 +219,9 @@ async fn a_node_agent_serves_the_api_server_only() {
             accepted.is_ok()
         }
     };
-    let client = |user: &str, groups: &[&str]| server.pki.client_config(user, groups).unwrap();
-    assert!(handshake(client("system:piecework:apiserver", &["system:masters"])).await);
-    assert!(!handshake(client("ann", &["dev"])).await);
-    assert!(!handshake(client("system:node:other", &["system:nodes"])).await);
+    for (ca, accepted) in [(&server.pki, true), (&second, true), (&foreign, false)] {
+        assert_eq!(handshake(super::tls::with_certificate(&server.pki, ca, "ann", &["dev"])).await, accepted);
+    }
     assert!(!handshake(super::tls::anonymous(&server.pki)).await);
 }
 

@@ -1,7 +1,6 @@
 //! The agent's HTTPS server (spec/api.md 9): `GET /containerLogs/NAMESPACE/POD/CONTAINER`, `/healthz`, and the routes of `streams`.
 //!
-//! In: requests of the API server, which presents a certificate of the cluster's CA (the TLS configuration demands it).
-//! Out: logs as plain text. Never: a request without a client certificate.
+//! Clients present a certificate of the cluster's CA, and every request passes `authorization`.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::convert::Infallible;
@@ -26,7 +25,7 @@ use tokio::io;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinSet;
-use tokio_rustls::TlsAcceptor;
+use tokio_rustls::{TlsAcceptor, server::TlsStream};
 use tokio_stream::wrappers::ReceiverStream;
 
 use super::backlog::Room;
@@ -34,6 +33,7 @@ use super::options::Query;
 use super::stream::send_log;
 use super::which::{self, NoLog};
 use crate::accept;
+use crate::authorization::{self, Authorizer};
 use crate::limits::{LOG_CHUNKS_QUEUED, LOG_END_PATIENCE, TLS_HANDSHAKE, TLS_HANDSHAKES};
 use crate::resolve::container::container_id;
 use crate::shell::{context::Context, follow};
@@ -91,7 +91,7 @@ pub fn router(logs: Logs) -> Router {
 }
 
 /// Serves until dropped. Connections end with it.
-pub async fn serve(listener: TcpListener, tls: rustls::ServerConfig, router: Router) -> Infallible {
+pub async fn serve(listener: TcpListener, tls: rustls::ServerConfig, router: Router, context: &Arc<Context>) -> Infallible {
     let acceptor = TlsAcceptor::from(Arc::new(tls));
     let mut connections = JoinSet::new();
     // Any Pod can connect, also under the API server's address. So the oldest gives way: to refuse the newest would lock that one out.
@@ -105,29 +105,50 @@ pub async fn serve(listener: TcpListener, tls: rustls::ServerConfig, router: Rou
                 if handshakes.len() >= TLS_HANDSHAKES {
                     handshakes.pop_front();
                 }
-                let (place, taken) = oneshot::channel();
+                let (place, mut taken) = oneshot::channel();
                 handshakes.push_back(place);
                 prepare(&socket);
-                let (acceptor, router) = (acceptor.clone(), router.clone());
+                let (acceptor, router, context) = (acceptor.clone(), router.clone(), Arc::clone(context));
                 connections.spawn(async move {
                     let accepted = tokio::select! {
                         biased;
                         accepted = tokio::time::timeout(TLS_HANDSHAKE, acceptor.accept(socket)) => accepted,
-                        _ = taken => return tracing::debug!(%peer, "TLS handshake gave way to newer ones"),
+                        _ = &mut taken => return tracing::debug!(%peer, "TLS handshake gave way to newer ones"),
                     };
                     let socket = match accepted {
                         Ok(Ok(socket)) => socket,
                         Ok(Err(error)) => return tracing::debug!(%peer, %error, "TLS handshake refused"),
                         Err(_) => return tracing::debug!(%peer, "TLS handshake took too long"),
                     };
-                    let service = TowerToHyperService::new(router);
-                    let builder = auto::Builder::new(TokioExecutor::new());
-                    if let Err(error) = builder.serve_connection_with_upgrades(TokioIo::new(socket), service).await {
-                        tracing::debug!(%peer, error, "a connection ended");
-                    }
+                    serve_connection(socket, peer, router, &context, taken).await;
                 });
             }
         }
+    }
+}
+
+/// Serves one connection. It keeps its handshake slot, and can be `evicted`, until a request is
+/// allowed: otherwise any certificate holder could exhaust the agent's file descriptors.
+async fn serve_connection(
+    socket: TlsStream<TcpStream>,
+    peer: SocketAddr,
+    router: Router,
+    context: &Context,
+    evicted: oneshot::Receiver<()>,
+) {
+    let chain = socket.get_ref().1.peer_certificates().unwrap_or_default();
+    let authorizer = Arc::new(Authorizer::new(context.client.clone(), context.facts.node_name.clone(), chain));
+    let router = router.layer(axum::middleware::from_fn_with_state(Arc::clone(&authorizer), authorization::enforce));
+    let builder = auto::Builder::new(TokioExecutor::new());
+    let mut connection = std::pin::pin!(builder.serve_connection_with_upgrades(TokioIo::new(socket), TowerToHyperService::new(router)));
+    let result = tokio::select! {
+        biased;
+        result = &mut connection => result,
+        () = authorizer.wait_until_allowed() => connection.await,
+        _ = evicted => return tracing::debug!(%peer, "closed an unauthorized connection to accept a newer one"),
+    };
+    if let Err(error) = result {
+        tracing::debug!(%peer, error, "a connection ended");
     }
 }
 

@@ -40,7 +40,7 @@ pub struct Heartbeat {
     pub lease_seconds: i32,
     /// What the node is short of; a change is told at once.
     pub pressures: watch::Receiver<Pressures>,
-    /// Why it can take no Pods, if that is so; told with the next renewal.
+    /// Why it can take no Pods, if that is so; a change is reported at once.
     pub obstacle: watch::Receiver<Option<String>>,
     pub images: Images,
     pub host_shutdown: HostShutdown,
@@ -71,6 +71,7 @@ impl Heartbeat {
         let (mut written, mut told) = (Instant::now(), Pressures::new());
         let period = Duration::from_secs(self.lease_seconds.max(1).unsigned_abs().into()) / LEASE_RENEWALS;
         let mut pressures = self.pressures.clone();
+        let mut obstacles = self.obstacle.clone();
         loop {
             let shutting_down = self.host_shutdown.has_begun();
             let renewed = lease::renew(&self.client, &self.announcement.name, &uid, self.lease_seconds, self.clock.now()).await;
@@ -79,12 +80,13 @@ impl Heartbeat {
             if shown.as_ref().is_ok_and(|shown| self.announcement.is_anothers(shown)) {
                 return Error::Superseded(self.announcement.name.clone());
             }
+            let obstacle = self.obstacle.borrow().clone();
             // Also without a Lease: who writes its Node lives.
             let is_wrong = shown.map_or_else(
                 |error| is_not_found(&error),
                 |shown| {
                     // The Lease of a Node that somebody has replaced is garbage.
-                    uid_of(&shown) != uid || is_outdated(&shown, self.not_ready_message().is_none())
+                    uid_of(&shown) != uid || is_outdated(&shown, self.not_ready_message().as_deref())
                 },
             );
             let mut outcome = renewed.map_err(|error| format!("the Lease was not renewed; trying again: {}", plain(&error)));
@@ -104,6 +106,7 @@ impl Heartbeat {
                         // What is looked at again and again is mostly the same. False: nobody looks any more.
                         true = async { pressures.wait_for(|now| *now != told).await.is_ok() } => {}
                         _ = self.host_shutdown.begun(), if !shutting_down => {}
+                        true = async { obstacles.wait_for(|now| *now != obstacle).await.is_ok() } => {}
                         () = tokio::time::sleep(period) => {}
                     }
                 }
@@ -168,10 +171,11 @@ fn uid_of(node: &Node) -> &str {
 
 /// Whether the Node says something wrong: somebody has declared it unknown while it could not be heard, or gave it resources that are not
 /// allocatable yet.
-fn is_outdated(node: &Node, is_ready: bool) -> bool {
-    let ready = if is_ready { "True" } else { "False" };
+fn is_outdated(node: &Node, obstacle: Option<&str>) -> bool {
+    let ready = if obstacle.is_none() { "True" } else { "False" };
     let conditions = node.status.as_ref().and_then(|status| status.conditions.as_deref()).unwrap_or_default();
-    !conditions.iter().any(|condition| condition.type_ == "Ready" && condition.status == ready) || node::has_new_resources(node)
+    let current = conditions.iter().find(|condition| condition.type_ == "Ready" && condition.status == ready);
+    current.is_none_or(|condition| obstacle.is_some() && condition.message.as_deref() != obstacle) || node::has_new_resources(node)
 }
 
 #[cfg(test)]

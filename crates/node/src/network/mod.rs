@@ -12,6 +12,7 @@ mod host_pods;
 pub mod links;
 mod places;
 pub mod plan;
+pub(crate) mod prerequisites;
 pub mod ready;
 mod relay;
 pub mod services;

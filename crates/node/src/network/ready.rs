@@ -8,6 +8,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddrV4};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
+use futures::FutureExt;
 use k8s_openapi::api::core::v1::Pod;
 use piecework_api::pod::has_ended;
 use piecework_client::backoff::{Backoff, RetryLimits};
@@ -108,6 +109,18 @@ impl Network {
             tracing::warn!(error, "Pods that run do not reach Services yet; trying again");
             tokio::time::sleep(backoff.fail()).await;
         }
+    }
+
+    /// Returns why no Pod can start, while an informer that every start needs has not synced.
+    pub(crate) fn check_synced(&self) -> Option<String> {
+        let missing = if self.pods.synced().now_or_never().is_none() {
+            "its Pods"
+        } else if self.cluster.is_some() && !self.known.initialized() {
+            "Services and EndpointSlices"
+        } else {
+            return None;
+        };
+        Some(format!("Pods cannot start: the agent has not been able to list {missing}; see its log"))
     }
 
     /// Where Pods are, once something here relies on it.
@@ -312,6 +325,22 @@ fn api_for_pods(cluster: &ClusterNetwork, pods: PodNetwork) -> Result<(SocketAdd
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
+
+    #[tokio::test]
+    async fn informers_that_have_not_synced_are_reported() {
+        let server: axum::Router = axum::Router::new().fallback(async || r#"{"metadata": {}, "items": []}"#);
+        let api = kube::Api::<Pod>::all(kube::Client::new(server, "default"));
+        let (informer, pods) = piecework_client::informer::Informer::new(api, Default::default());
+        let runtime = Arc::new(piecework_runtime::scripted::ScriptedRuntime::new(jiff::Timestamp::UNIX_EPOCH));
+        let cluster = ClusterNetwork { api: "127.0.0.1:1".parse().unwrap(), service_range: "10.96.0.0/16".parse().unwrap() };
+        let network = Network::new(runtime, "n".into(), Some(cluster), pods.clone(), Arc::default());
+        assert!(network.check_synced().unwrap().contains("its Pods"));
+        tokio::spawn(informer.run());
+        pods.synced().await;
+        assert!(network.check_synced().unwrap().contains("EndpointSlices"));
+        network.known.set(()).unwrap();
+        assert_eq!(network.check_synced(), None);
+    }
 
     #[tokio::test(start_paused = true)]
     async fn a_port_is_served_when_whoever_had_it_has_gone() {
