@@ -46,7 +46,7 @@ pub async fn main(options: AgentOptions) -> anyhow::Result<()> {
         &wish.runtime,
         &state,
         &state.join("images"),
-        wish.mirrors(),
+        wish.registries.to_config(),
         wish.allow_host_image,
         wish.cni(),
         wish.default_ulimit.clone(),

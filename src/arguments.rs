@@ -16,6 +16,7 @@ use piecework_cli::options::duration;
 
 use crate::{
     node_options::NodeOptions,
+    registry_options::RegistryOptions,
     store::options::{StoreOptions, StoreToolOptions},
 };
 
@@ -269,7 +270,7 @@ pub struct RunOptions {
     #[arg(value_name = "FILE")]
     pub file: String,
     /// Use the server of $KUBECONFIG instead of an ephemeral one.
-    #[arg(long)]
+    #[arg(long, conflicts_with_all = ["hosts_dir", "insecure_registry", "registry_mirror"])]
     pub attach: bool,
     /// Namespace for objects that name none [default: default; with --attach that of the kubeconfig's context].
     #[arg(short, long)]
@@ -285,6 +286,8 @@ pub struct RunOptions {
     #[arg(long, value_name = "DIR")]
     pub data_dir: Option<PathBuf>,
     #[command(flatten)]
+    pub registries: RegistryOptions,
+    #[command(flatten)]
     pub jobs: JobOptions,
 }
 
@@ -293,6 +296,8 @@ pub struct ImageOptions {
     /// Data directory whose image store is meant [default: as for `server`].
     #[arg(long, value_name = "DIR", global = true)]
     pub data_dir: Option<PathBuf>,
+    #[command(flatten)]
+    pub registries: RegistryOptions,
     #[command(subcommand)]
     pub command: piecework_cli::image::ImageCommand,
 }

@@ -3,7 +3,6 @@
 //! In: the choice of a runtime, directories. Out: handles for the node agent. Never: two runtimes for one agent.
 
 use std::{
-    collections::BTreeMap,
     path::{Path, PathBuf},
     sync::Arc,
     time::Duration,
@@ -11,7 +10,7 @@ use std::{
 
 use anyhow::{Context, bail};
 use piecework_client::clock::{Clock, SystemClock};
-use piecework_images::{ImageStore, host::HostImage};
+use piecework_images::{ImageStore, host::HostImage, registries::RegistryConfig};
 use piecework_node::{
     Images,
     host_shutdown::{self, HostShutdown},
@@ -48,7 +47,7 @@ impl Containers {
         choice: &RuntimeChoice,
         state: &Path,
         store: &Path,
-        mirrors: BTreeMap<String, Vec<String>>,
+        registries: RegistryConfig,
         host_image: bool,
         cni: Option<Places>,
         rlimits: Vec<Rlimit>,
@@ -59,6 +58,9 @@ impl Containers {
             RuntimeChoice::Cri(_) if host_image => bail!("--allow-host-image needs piecework's own runtime, not --runtime cri=..."),
             RuntimeChoice::Cri(_) if cni.is_some() => {
                 bail!("--cni-conf-dir needs piecework's own runtime: the one behind --runtime cri=... has a CNI configuration of its own")
+            }
+            RuntimeChoice::Cri(_) if registries != RegistryConfig::default() => {
+                bail!("--hosts-dir, --insecure-registry and --registry-mirror do not apply to --runtime cri=...; configure that runtime")
             }
             RuntimeChoice::Cri(_) if !rlimits.is_empty() => {
                 bail!("--default-ulimit needs piecework's own runtime: with --runtime cri=..., set the limits on that runtime's service")
@@ -76,7 +78,7 @@ impl Containers {
             RuntimeChoice::Own => {
                 let shim = rootless::program();
                 let own = LinuxRuntime::open(LinuxOptions { root, shim, shim_args: vec!["shim".into()], cni, rlimits })?;
-                let mut images = ImageStore::open(store)?.with_mirrors(mirrors);
+                let mut images = ImageStore::open(store)?.with_registries(registries);
                 let mounted = data_directory::host_image(state);
                 // What an earlier process was allowed counts no more.
                 HostImage::unmount(&mounted).with_context(|| format!("unmount {}", mounted.display()))?;

@@ -173,7 +173,7 @@ impl House {
         stopped: watch::Receiver<bool>,
     ) -> anyhow::Result<()> {
         let containers =
-            Containers::open(&plan.runtime, &plan.state, &plan.images, plan.mirrors, plan.host_image, plan.cni, plan.rlimits).await?;
+            Containers::open(&plan.runtime, &plan.state, &plan.images, plan.registries, plan.host_image, plan.cni, plan.rlimits).await?;
         // As every node agent, with the rights of its own node and no more.
         let identity = Identity::new(format!("system:node:{}", plan.node_name), &["system:nodes"]);
         let client = kube::Client::new(self.apiserver.service(identity), "default");

@@ -15,6 +15,6 @@ pub async fn main(options: ImageOptions) -> anyhow::Result<()> {
         bail!("there is no data directory {}", directory.display());
     }
     let directory = data_directory::prepare(options.data_dir)?;
-    let store = ImageStore::open(&directory.join("images"))?;
+    let store = ImageStore::open(&directory.join("images"))?.with_registries(options.registries.to_config());
     piecework_cli::image::run(&store, options.command).await
 }

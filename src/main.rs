@@ -24,6 +24,7 @@ mod node_options;
 mod page_holes;
 mod plan;
 mod program_text;
+mod registry_options;
 mod retries;
 mod run;
 mod server;

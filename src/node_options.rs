@@ -2,7 +2,7 @@
 //!
 //! In: the command line. Out: what the agent, its image store and its runtime are told. Never: a default that differs between commands.
 
-use std::{collections::BTreeMap, path::PathBuf, time::Duration};
+use std::{path::PathBuf, time::Duration};
 
 use anyhow::bail;
 use clap::Args;
@@ -10,6 +10,8 @@ use piecework_node::{Eviction, Housekeeping, pressure::threshold};
 use piecework_runtime::{Rlimit, linux::cni::Places};
 
 use piecework_cli::options::duration;
+
+use crate::registry_options::RegistryOptions;
 
 /// Who runs containers.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -22,9 +24,8 @@ pub enum RuntimeChoice {
 #[derive(Debug, Clone, Args)]
 #[command(next_help_heading = "Node options")]
 pub struct NodeOptions {
-    /// A host that is asked for the images of a registry before that, such as docker.io=127.0.0.1:5000; may be given again.
-    #[arg(long, value_name = "REGISTRY=HOST[:PORT]", value_parser = parse_mirror)]
-    pub registry_mirror: Vec<(String, String)>,
+    #[command(flatten)]
+    pub registries: RegistryOptions,
     /// Percent of the disk in use from which pulled images that nobody uses are removed.
     #[arg(long, value_name = "PERCENT", default_value_t = 85, value_parser = clap::value_parser!(u64).range(0..=100))]
     pub image_gc_high_threshold: u64,
@@ -90,22 +91,6 @@ impl NodeOptions {
     pub fn cni(&self) -> Option<Places> {
         let configurations = self.cni_conf_dir.clone()?;
         Some(Places { configurations, plugins: self.cni_bin_dir.clone() })
-    }
-
-    /// By registry, in the order in which they were given.
-    pub fn mirrors(&self) -> BTreeMap<String, Vec<String>> {
-        let mut mirrors: BTreeMap<String, Vec<String>> = BTreeMap::new();
-        for (registry, host) in &self.registry_mirror {
-            mirrors.entry(registry.clone()).or_default().push(host.clone());
-        }
-        mirrors
-    }
-}
-
-fn parse_mirror(text: &str) -> Result<(String, String), String> {
-    match text.split_once('=') {
-        Some((registry, host)) if !registry.is_empty() && !host.is_empty() && !host.contains('/') => Ok((registry.into(), host.into())),
-        _ => Err("expected REGISTRY=HOST[:PORT], such as docker.io=127.0.0.1:5000".into()),
     }
 }
 

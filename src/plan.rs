@@ -3,12 +3,12 @@
 //! In: flags, or nothing. Out: a description that `House::start` follows. Never: an effect.
 
 use std::{
-    collections::BTreeMap,
     net::{IpAddr, Ipv4Addr, SocketAddr},
     path::PathBuf,
 };
 
 use piecework_apiserver::{NodeLossTolerations, STORE_LIMIT_BYTES};
+use piecework_images::registries::RegistryConfig;
 use piecework_node::Housekeeping;
 use piecework_runtime::{Rlimit, linux::cni::Places};
 
@@ -30,8 +30,7 @@ pub struct Plan {
     pub agent: bool,
     pub controllers: Option<piecework_controllers::Options>,
     pub node_name: String,
-    /// Hosts that are asked for images before their registry, by registry.
-    pub mirrors: BTreeMap<String, Vec<String>>,
+    pub registries: RegistryConfig,
     pub housekeeping: Housekeeping,
     /// More names and addresses for the server's certificate.
     pub names: Vec<String>,
@@ -68,7 +67,7 @@ impl Plan {
             agent: false,
             controllers: Some(controllers),
             node_name: node_name(),
-            mirrors: BTreeMap::new(),
+            registries: RegistryConfig::default(),
             housekeeping: Housekeeping::default(),
             names: Vec::new(),
             node_ip: None,

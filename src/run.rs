@@ -36,6 +36,7 @@ pub async fn main(options: RunOptions) -> anyhow::Result<ExitCode> {
     let plan = Plan {
         images: base.join("images"),
         agent: true,
+        registries: options.registries.to_config(),
         host_image: options.allow_host_image,
         rlimits: options.default_ulimit,
         ..Plan::short_lived(ephemeral.path().to_path_buf(), StorePlan::Discarded, controller_options(&options.jobs))

@@ -40,7 +40,7 @@ pub async fn main(options: ServerOptions) -> anyhow::Result<()> {
         node_name: name,
         audit_log: options.audit_log,
         tokens: options.token_auth_file,
-        mirrors: options.node.mirrors(),
+        registries: options.node.registries.to_config(),
         housekeeping: options.node.housekeeping()?,
         runtime: options.node.runtime.clone(),
         host_image: options.node.allow_host_image,

@@ -8,6 +8,8 @@
 mod fixture;
 #[path = "fixture/machines.rs"]
 mod machines;
+#[path = "nodes/registries.rs"]
+mod registries;
 
 use std::{
     collections::BTreeSet,
@@ -33,7 +35,11 @@ fn main() {
         two_agents();
         Ok(())
     });
-    libtest_mimic::run(&arguments, vec![trial.with_ignored_flag(!root)]).exit();
+    let registries = Trial::test("private_registries", || {
+        registries::private_registries();
+        Ok(())
+    });
+    libtest_mimic::run(&arguments, vec![trial.with_ignored_flag(!root), registries.with_ignored_flag(!root)]).exit();
 }
 
 /// An argument of a program of this test process only.

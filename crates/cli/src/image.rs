@@ -4,18 +4,21 @@
 
 use crate::output::align::align;
 use clap::Subcommand;
-use piecework_images::{Image, ImageStore};
-use std::{io::Write, path::PathBuf};
+use piecework_images::{Image, ImageStore, Naming};
+use std::{collections::BTreeSet, io::Write, path::PathBuf};
 
 #[derive(Debug, Clone, Subcommand)]
 pub enum ImageCommand {
     /// Import an OCI layout (directory or tar) or a `docker save` archive.
     Import {
-        /// Directory or archive (plain, gzip or zstd).
+        /// Directory or archive (plain, gzip or zstd), or - for standard input.
         path: PathBuf,
         /// Name of the image, in place of the names inside.
         #[arg(long, alias = "tag", short = 't')]
         name: Option<String>,
+        /// Repository for images that have only a tag or no name [default for tags: the file name].
+        #[arg(long, value_name = "REPOSITORY", conflicts_with = "name")]
+        base_name: Option<String>,
     },
     /// Get images from their registries.
     Pull {
@@ -44,11 +47,11 @@ pub async fn run(store: &ImageStore, command: ImageCommand) -> anyhow::Result<()
 
 async fn run_to(store: &ImageStore, command: ImageCommand, out: &mut dyn Write) -> anyhow::Result<()> {
     match command {
-        ImageCommand::Import { path, name } => {
-            for image in store.import(&path, name.as_deref()).await? {
-                for reference in &image.references {
-                    writeln!(out, "{reference} imported")?;
-                }
+        ImageCommand::Import { path, name, base_name } => {
+            let naming = name.map(Naming::Reference).or(base_name.map(Naming::BaseName)).unwrap_or(Naming::FromArchive);
+            let images = store.import_as(&path, naming).await?;
+            for reference in images.iter().flat_map(|image| &image.references).collect::<BTreeSet<_>>() {
+                writeln!(out, "{reference} imported")?;
             }
         }
         ImageCommand::Pull { references } => {

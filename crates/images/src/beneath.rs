@@ -128,7 +128,8 @@ fn parts(path: &Path) -> Vec<OsString> {
     path.components().rev().filter(matters).map(|part| part.as_os_str().to_os_string()).collect()
 }
 
-/// Takes an archive's path apart: from its root, whether it says so or not. A `..` out of the root and over-long paths are refused.
+/// Takes an archive's path apart: from its root, whether it says so or not. Over-long paths are refused.
+/// As in containerd, `..` at the root stays there.
 pub fn split(path: &Path) -> Result<Split, Error> {
     let refuse = |why: &str| Error::Invalid(format!("the archive has the entry {path:?}, {why}; it is refused"));
     if path.as_os_str().len() > MAX_PATH_BYTES {
@@ -143,9 +144,7 @@ pub fn split(path: &Path) -> Result<Split, Error> {
             Component::CurDir | Component::RootDir | Component::Prefix(_) => {}
             Component::Normal(part) => clean.push(part),
             Component::ParentDir => {
-                if !clean.pop() {
-                    return Err(refuse("which leaves the root by '..'"));
-                }
+                clean.pop();
             }
         }
     }

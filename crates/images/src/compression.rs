@@ -11,7 +11,8 @@ pub fn decompress<'a>(source: impl Read + Send + 'a) -> io::Result<Box<dyn Read 
     let start = buffered.fill_buf()?;
     if start.starts_with(&[0x1f, 0x8b]) {
         Ok(Box::new(flate2::bufread::MultiGzDecoder::new(buffered)))
-    } else if start.starts_with(&[0x28, 0xb5, 0x2f, 0xfd]) {
+    } else if matches!(start, [0x28, 0xb5, 0x2f, 0xfd, ..] | [0x50..=0x5f, 0x2a, 0x4d, 0x18, ..]) {
+        // The second pattern is a skippable frame (RFC 8878, 3.1.2), with which pzstd begins.
         Ok(Box::new(zstd::stream::read::Decoder::with_buffer(buffered)?))
     } else {
         Ok(Box::new(buffered))

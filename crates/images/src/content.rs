@@ -62,13 +62,24 @@ pub struct Content {
 
 /// Nobody adds content while this lives.
 pub struct Alone {
-    _lock: File,
+    _lock: LockFile,
 }
 
 /// While it lives no garbage is collected, so blobs without a reference stay.
 #[derive(Debug)]
 pub struct Adding {
-    lock: File,
+    lock: LockFile,
+}
+
+/// Unlocks when dropped. Closing is not enough: a child process, such as a credential helper,
+/// shares the descriptor until it calls `exec`.
+#[derive(Debug)]
+struct LockFile(File);
+
+impl Drop for LockFile {
+    fn drop(&mut self) {
+        let _ = self.0.unlock();
+    }
 }
 
 /// A directory for what has no name yet. It goes at the end of this value, unless it has got one.
@@ -98,9 +109,8 @@ const LAYER_FILES: &str = "fs";
 
 /// `sha256:HEX` -> HEX. Digests were checked when they were parsed; anything else would be a path.
 fn hex_of(digest: &str) -> Result<&str, Error> {
-    crate::reference::checked_digest(digest)
-        .and_then(|_| digest.strip_prefix("sha256:"))
-        .ok_or_else(|| Error::Invalid(format!("{digest:?} is not a sha256 digest")))
+    // All algorithms share one directory; their digests differ in length.
+    crate::digest::split(digest).map(|(_, hex)| hex).ok_or_else(|| Error::Invalid(format!("{digest:?} is not a digest")))
 }
 
 /// Whether what was read is lost or wrong. Other faults of a disk may pass.
@@ -132,7 +142,7 @@ impl Content {
         let content = Self { root: root.to_path_buf(), limits };
         // What a killed process left half done; only when nobody is adding at this moment.
         let lock = content.lock_file("content.lock")?;
-        if lock.try_lock().is_ok() {
+        if lock.0.try_lock().is_ok() {
             let temporary = root.join("tmp");
             for entry in fs::read_dir(&temporary).map_err(|e| Error::io(format!("read {}", temporary.display()), e))?.flatten() {
                 let removed = piecework_removal::remove_tree(&entry.path());
@@ -144,7 +154,7 @@ impl Content {
         Ok(content)
     }
 
-    fn lock_file(&self, name: &str) -> Result<File, Error> {
+    fn lock_file(&self, name: &str) -> Result<LockFile, Error> {
         let path = self.root.join(name);
         OpenOptions::new()
             .create(true)
@@ -152,6 +162,7 @@ impl Content {
             .write(true)
             .mode(0o600)
             .open(&path)
+            .map(LockFile)
             .map_err(|e| Error::io(format!("open {}", path.display()), e))
     }
 
@@ -160,7 +171,7 @@ impl Content {
         // Somebody may have emptied the store by hand, to free the disk.
         Self::make_directories(&self.root)?;
         let lock = self.lock_file("content.lock")?;
-        lock.lock_shared().map_err(|e| Error::io("lock the image store", e))?;
+        lock.0.lock_shared().map_err(|e| Error::io("lock the image store", e))?;
         Ok(Adding { lock })
     }
 
@@ -191,7 +202,7 @@ impl Content {
             return Ok((digest.to_string(), size));
         }
         let mut file = self.temporary_file()?;
-        let mut digest = Sha256::new();
+        let mut digest = crate::digest::Hasher::new(expected.map(|(digest, _)| digest));
         let mut buffer = vec![0; limits::COPY_BUFFER_BYTES];
         let mut total = 0u64;
         let allowed = expected.map_or(self.limits.bytes, |(_, size)| size);
@@ -207,7 +218,7 @@ impl Content {
             digest.update(&buffer[..count]);
             file.write_all(&buffer[..count]).map_err(|e| Error::io("write a blob", e))?;
         }
-        let actual = format!("sha256:{}", hex::encode(digest.finalize()));
+        let actual = digest.finish();
         if let Some((expected, size)) = expected
             && (actual != expected || total != size)
         {
@@ -234,7 +245,7 @@ impl Content {
         if bytes.len() as u64 > limit {
             return Err(Error::Invalid(format!("the blob {digest} has more than {limit} bytes")));
         }
-        let actual = format!("sha256:{}", hex::encode(Sha256::digest(&bytes)));
+        let actual = crate::digest::compute(&bytes, Some(digest));
         if actual != digest {
             // Or whoever gets the image again would keep it, for its size.
             let _ = fs::remove_file(&path);
@@ -263,7 +274,7 @@ impl Content {
         };
         let configuration =
             parse_configuration(&self.read_blob(&manifest.config.digest, limits::MAX_CONFIG_BYTES)?, manifest.layers.len())?;
-        Ok((manifest, configuration))
+        Ok((*manifest, configuration))
     }
 
     /// Unpacks the layers that are missing, then names the image. All blobs are there already.
@@ -298,7 +309,7 @@ impl Content {
             lower.push(files);
         }
         // Durable before visible: one flush for all layers. Only a file that was open before they were written is told of every fault.
-        rustix::fs::syncfs(&adding.lock).map_err(|e| Error::io(format!("flush {}", self.root.display()), e.into()))?;
+        rustix::fs::syncfs(&adding.lock.0).map_err(|e| Error::io(format!("flush {}", self.root.display()), e.into()))?;
         for (directory, target) in staged {
             match fs::rename(directory.path(), &target) {
                 Ok(()) => directory.moved(),
@@ -362,7 +373,7 @@ impl Content {
     /// Changes the index atomically; `change` says whether there is something to write.
     pub fn change_references(&self, change: impl FnOnce(&mut ReferenceIndex) -> bool) -> Result<(), Error> {
         let lock = self.lock_file("index.lock")?;
-        lock.lock().map_err(|e| Error::io("lock the image index", e))?;
+        lock.0.lock().map_err(|e| Error::io("lock the image index", e))?;
         let mut index = self.references()?;
         if !change(&mut index) {
             return Ok(());
@@ -410,7 +421,7 @@ impl Content {
     /// until nobody is adding.
     pub fn collect_garbage(&self) -> Result<(), Error> {
         let lock = self.lock_file("content.lock")?;
-        lock.lock().map_err(|e| Error::io("lock the image store", e))?;
+        lock.0.lock().map_err(|e| Error::io("lock the image store", e))?;
         self.remove_unreachable(&Alone { _lock: lock }).map(drop)
     }
 
@@ -422,7 +433,7 @@ impl Content {
     /// None: somebody is adding.
     pub fn alone(&self) -> Result<Option<Alone>, Error> {
         let lock = self.lock_file("content.lock")?;
-        Ok(lock.try_lock().is_ok().then_some(Alone { _lock: lock }))
+        Ok(lock.0.try_lock().is_ok().then_some(Alone { _lock: lock }))
     }
 
     pub fn remove_unreachable(&self, _alone: &Alone) -> Result<usize, Error> {

@@ -1,21 +1,69 @@
 //! Registry credentials: `auths` as `docker login` leaves them in `$DOCKER_CONFIG/config.json` or `~/.docker/config.json`, and as Secrets
 //! hold them.
 //!
-//! In: such documents. Out: users and passwords for one image, the most specific first. Never: runs a credential helper, logs or prints a
-//! secret.
+//! Only the node's own file can name credential helpers; a Secret never runs a program. Secrets are
+//! not logged or printed.
 
-use std::{collections::BTreeMap, fmt, path::PathBuf};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt,
+    path::PathBuf,
+};
 
 use base64::Engine;
 use serde::Deserialize;
 use sha2::{Digest, Sha256};
 
-use crate::limits::MAX_LOGINS;
+use crate::{credential_helper, go_json, limits::MAX_LOGINS, reference::canonical_registry};
+
+const FIELDS: &[&str] = &["auths", "credHelpers", "credsStore", "auth", "username", "password", "identitytoken"];
 
 #[derive(Deserialize, Default)]
 struct DockerConfig {
     #[serde(default)]
     auths: BTreeMap<String, Auth>,
+}
+
+/// The `config.json` of the user that this process runs as.
+#[derive(Deserialize, Default)]
+#[serde(default, rename_all = "camelCase")]
+struct NodeConfig {
+    auths: BTreeMap<String, Auth>,
+    cred_helpers: BTreeMap<String, String>,
+    creds_store: String,
+}
+
+impl NodeConfig {
+    fn load() -> Result<Self, String> {
+        let directory = std::env::var_os("DOCKER_CONFIG").filter(|directory| !directory.is_empty()).map(PathBuf::from);
+        // Not only `$HOME`: system services have none.
+        let Some(directory) = directory.or_else(|| std::env::home_dir().map(|home| home.join(".docker"))) else {
+            return Ok(Self::default());
+        };
+        let path = directory.join("config.json");
+        match std::fs::read(&path) {
+            // The decoder's message may quote a secret.
+            Ok(bytes) if !bytes.trim_ascii().is_empty() => {
+                go_json::decode(&bytes, FIELDS).map_err(|_| format!("{} is malformed", path.display()))
+            }
+            Err(error) if error.kind() != std::io::ErrorKind::NotFound => Err(format!("cannot read {}: {error}", path.display())),
+            _ => Ok(Self::default()),
+        }
+    }
+
+    /// Returns the helper program for `registry`. An empty `credHelpers` entry turns `credsStore` off.
+    fn find_helper(&self, registry: &str) -> Option<String> {
+        let name = self.cred_helpers.iter().find(|(key, _)| place(key).0 == registry).map_or(&self.creds_store, |(_, name)| name);
+        (!name.is_empty()).then(|| format!("docker-credential-{name}"))
+    }
+}
+
+/// The credentials to try for one image.
+pub struct ResolvedCredentials {
+    /// Users and passwords, in order. An empty user marks an OAuth 2 refresh token.
+    pub logins: Vec<(String, String)>,
+    /// Why some of the node's credentials are missing. The image may be public, so it is no error.
+    pub warning: Option<String>,
 }
 
 #[derive(Deserialize, Default)]
@@ -55,49 +103,49 @@ impl fmt::Debug for Keyring {
 }
 
 impl Keyring {
-    /// What `docker login` has left for the user that this process runs as.
-    pub fn of_machine() -> Self {
-        let mut keyring = Keyring::default();
-        let directory = std::env::var_os("DOCKER_CONFIG")
-            .map(PathBuf::from)
-            // Not only `$HOME`: services of the system have none.
-            .or_else(|| std::env::home_dir().map(|home| home.join(".docker")));
-        if let Some(bytes) = directory.and_then(|directory| std::fs::read(directory.join("config.json")).ok()) {
-            // A file that is none of ours to judge: what is there is used.
-            let _ = keyring.add_config(&bytes);
+    /// Returns this keyring's credentials for an image, then those of the node's credential helper,
+    /// then the node's `auths`. Nothing is cached, so a helper can renew short-lived credentials.
+    pub async fn resolve(&self, registry: &str, repository: &str) -> ResolvedCredentials {
+        let (config, mut warning) = match NodeConfig::load() {
+            Ok(config) => (config, None),
+            Err(warning) => (NodeConfig::default(), Some(warning)),
+        };
+        let mut logins = self.candidates(registry, repository);
+        if let Some(program) = config.find_helper(registry) {
+            match credential_helper::get(&program, registry).await {
+                Ok(login) => logins.extend(login),
+                Err(error) => warning = Some(format!("the credential helper {program} {error}")),
+            }
         }
-        keyring
+        let mut stored = Keyring::default();
+        stored.add(config.auths);
+        logins.extend(stored.candidates(registry, repository));
+        let mut seen = BTreeSet::new();
+        logins.retain(|login| seen.insert(login.clone()));
+        ResolvedCredentials { logins, warning }
     }
 
     /// `{"auths": {…}}`: `.dockerconfigjson` of a Secret of type `kubernetes.io/dockerconfigjson`.
     pub fn add_config(&mut self, bytes: &[u8]) -> Result<(), serde_json::Error> {
-        let config: DockerConfig = serde_json::from_slice(bytes)?;
+        let config: DockerConfig = go_json::decode(bytes, FIELDS)?;
         self.add(config.auths);
         Ok(())
     }
 
     /// Without `auths` around it: `.dockercfg` of a Secret of type `kubernetes.io/dockercfg`.
     pub fn add_legacy(&mut self, bytes: &[u8]) -> Result<(), serde_json::Error> {
-        let auths = serde_json::from_slice(bytes)?;
+        let auths = go_json::decode(bytes, FIELDS)?;
         self.add(auths);
         Ok(())
     }
 
-    /// Followed by what this machine has.
-    pub fn with_machine(mut self) -> Self {
-        self.extend(Keyring::of_machine());
-        self
-    }
-
-    pub(crate) fn extend(&mut self, other: Keyring) {
-        self.entries.extend(other.entries);
-    }
-
     fn add(&mut self, auths: BTreeMap<String, Auth>) {
         for (key, auth) in auths {
-            let Some((user, password)) = auth.pair() else { continue };
-            let (host, path) = place(&key);
-            self.entries.push(Entry { host, path, user, password });
+            let refresh_token = (!auth.identitytoken.is_empty()).then(|| (String::new(), auth.identitytoken.clone()));
+            for (user, password) in auth.pair().into_iter().chain(refresh_token) {
+                let (host, path) = place(&key);
+                self.entries.push(Entry { host, path, user, password });
+            }
         }
     }
 
@@ -169,8 +217,7 @@ fn place(key: &str) -> (String, String) {
     let below = |version: &str| path.strip_prefix(version).filter(|rest| rest.is_empty() || rest.starts_with('/'));
     let path = below("v1").or_else(|| below("v2")).unwrap_or(path).trim_matches('/');
     // Docker Hub keeps its credentials under its old address.
-    let host = if host == "index.docker.io" || host == "registry-1.docker.io" { "docker.io" } else { host };
-    (host.to_string(), path.to_string())
+    (canonical_registry(host).to_string(), path.to_string())
 }
 
 #[cfg(test)]
@@ -207,7 +254,7 @@ mod tests {
             .unwrap();
         keyring
             .add_legacy(
-                br#"{"old.example":{"username":"o","password":"p"},"r.example:5000":{"auth":"YzpkOmU="},
+                br#"{"old.example":{"Username":"o","Password":"p","auth":null},"r.example:5000":{"auth":"YzpkOmU="},
                 "bare.example":{"auth":"Yzpk\nOmU"},"token.example":{"auth":"MDAwMDo=","identitytoken":"eyJ"},
                 "https://api.example/v2/":{"auth":"YTpi"},"api.example/v2ray":{"auth":"YzpkOmU="}}"#,
             )
@@ -222,7 +269,7 @@ mod tests {
             ("empty.example", "x", &[]),
             ("old.example", "x", &["o/p"]),
             ("bare.example", "x", &["c/d:e"]),
-            ("token.example", "x", &["0000/eyJ"]),
+            ("token.example", "x", &["0000/eyJ", "/eyJ"]),
             ("api.example", "v2ray/app", &["c/d:e", "a/b"]),
             ("api.example", "ray/app", &["a/b"]),
             ("eu.corp.example", "team/app", &["team/t", "all/a", "wide/w"]),

@@ -2,7 +2,8 @@
 //!
 //! In: bytes. Out: checked values. Never: I/O.
 
-use crate::{Error, ImageConfig, limits, reference::checked_digest};
+use crate::{Error, ImageConfig, go_json, limits, reference::checked_digest};
+use base64::Engine;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -18,8 +19,33 @@ pub const ANNOTATION_NAME: &str = "io.containerd.image.name";
 /// The annotation of the OCI layout specification: a full name or only a tag.
 pub const ANNOTATION_REF_NAME: &str = "org.opencontainers.image.ref.name";
 
+/// Annotations that mark attestations and signatures in the output of BuildKit and `docker save`.
+const ATTESTATION_ANNOTATIONS: [&str; 2] = ["io.containerd.manifest.subject", "vnd.docker.reference.type"];
+/// Media types of an image configuration. Docker 1.10 wrote `application/octet-stream`.
+const CONFIG_MEDIA_TYPES: [&str; 4] = [MEDIA_CONFIG, "application/vnd.docker.container.image.v1+json", "application/octet-stream", ""];
+
+const MANIFEST_FIELDS: &[&str] = &[
+    "schemaVersion",
+    "mediaType",
+    "artifactType",
+    "manifests",
+    "config",
+    "layers",
+    "digest",
+    "size",
+    "annotations",
+    "urls",
+    "data",
+    "platform",
+    "architecture",
+    "os",
+    "variant",
+];
+const CONFIGURATION_FIELDS: &[&str] =
+    &["config", "rootfs", "diff_ids", "Entrypoint", "Cmd", "Env", "WorkingDir", "User", "StopSignal", "Volumes"];
+
 /// Points at a blob.
-#[derive(Debug, Clone, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Descriptor {
     #[serde(default)]
@@ -30,9 +56,38 @@ pub struct Descriptor {
     pub annotations: BTreeMap<String, String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub platform: Option<Platform>,
+    #[serde(default, skip_serializing)]
+    pub artifact_type: String,
+    /// Locations of the blob outside the registry.
+    #[serde(default, skip_serializing)]
+    pub urls: Vec<String>,
+    /// The blob itself, in base64.
+    #[serde(default, skip_serializing)]
+    pub data: Option<String>,
 }
 
-#[derive(Debug, Clone, Serialize, Deserialize)]
+impl Descriptor {
+    pub fn is_attestation(&self) -> bool {
+        ATTESTATION_ANNOTATIONS.iter().any(|key| self.annotations.contains_key(*key))
+    }
+
+    pub fn is_manifest_or_index(&self) -> bool {
+        [MEDIA_INDEX, MEDIA_MANIFEST, MEDIA_DOCKER_LIST, MEDIA_DOCKER_MANIFEST, ""].contains(&self.media_type.as_str())
+    }
+
+    fn is_filesystem_layer(&self) -> bool {
+        self.media_type.is_empty() || self.media_type.split(['.', '/', '+', '-']).any(|part| part == "tar")
+    }
+
+    /// Returns the embedded blob, if there is one and it matches the digest.
+    pub fn decode_data(&self) -> Option<Vec<u8>> {
+        let bytes = base64::engine::general_purpose::STANDARD.decode(self.data.as_ref()?).ok()?;
+        (crate::digest::compute(&bytes, Some(&self.digest)) == self.digest).then_some(bytes)
+    }
+}
+
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
 pub struct Platform {
     pub architecture: String,
     pub os: String,
@@ -40,19 +95,59 @@ pub struct Platform {
     pub variant: Option<String>,
 }
 
+impl Platform {
+    /// Ranks this platform for a Linux host of architecture `host`; lower is better, and `None`
+    /// cannot run. Aliases and the 32-bit fallbacks are containerd's.
+    pub fn rank(&self, host: &str) -> Option<u8> {
+        if !self.os.is_empty() && !self.os.eq_ignore_ascii_case("linux") {
+            return None;
+        }
+        let given = self.architecture.to_ascii_lowercase();
+        let architecture = match given.as_str() {
+            "x86_64" | "x86-64" => "amd64",
+            "aarch64" => "arm64",
+            "i386" => "386",
+            "armhf" | "armel" => "arm",
+            other => other,
+        };
+        match (host, architecture, self.variant.as_deref().unwrap_or_default().trim_start_matches('v')) {
+            (_, _, "" | "1" | "8" | "8.0") if architecture == host => Some(0),
+            ("amd64", "386", _) | ("arm64", "arm", "" | "7" | "8") => Some(1),
+            ("arm64", "arm", _) => Some(2),
+            // A higher variant, such as amd64/v3, may need instructions that this CPU lacks.
+            _ => (architecture == host).then_some(3),
+        }
+    }
+}
+
 #[derive(Debug, Clone, Deserialize)]
 pub struct Index {
+    #[serde(default)]
     pub manifests: Vec<Descriptor>,
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Manifest {
+    #[serde(default)]
     pub schema_version: u32,
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub media_type: String,
     pub config: Descriptor,
+    #[serde(default)]
     pub layers: Vec<Descriptor>,
+}
+
+impl Manifest {
+    /// Rejects artifacts such as SBOMs, signatures and Helm charts. `artifactType` does not
+    /// identify them: crane sets it on images, and cosign omits it.
+    pub fn ensure_image(&self) -> Result<(), Error> {
+        let config = Some(&self.config).filter(|config| !CONFIG_MEDIA_TYPES.contains(&config.media_type.as_str()));
+        match config.or_else(|| self.layers.iter().find(|layer| !layer.is_filesystem_layer())) {
+            Some(blob) => Err(Error::Invalid(format!("the manifest describes an artifact ({}), not a container image", blob.media_type))),
+            None => Ok(()),
+        }
+    }
 }
 
 /// One image of `docker save`.
@@ -61,19 +156,21 @@ pub struct Manifest {
 pub struct DockerImage {
     pub config: String,
     #[serde(default)]
-    pub repo_tags: Option<Vec<String>>,
+    pub repo_tags: Vec<String>,
+    #[serde(default)]
     pub layers: Vec<String>,
 }
 
 #[derive(Debug, Clone, Deserialize)]
 pub struct Configuration {
-    #[serde(default, deserialize_with = "in_any_case")]
+    #[serde(default)]
     pub config: Option<RunConfig>,
     pub rootfs: RootFs,
 }
 
 #[derive(Debug, Clone, Deserialize)]
 pub struct RootFs {
+    #[serde(default)]
     pub diff_ids: Vec<String>,
 }
 
@@ -97,16 +194,6 @@ pub struct RunConfig {
     pub volumes: Option<BTreeMap<String, serde_json::Value>>,
 }
 
-/// Runtimes in Go take keys in any case, so images that people describe by hand (Nix) have small letters too.
-fn in_any_case<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<Option<RunConfig>, D::Error> {
-    const KEYS: [&str; 7] = ["Entrypoint", "Cmd", "Env", "WorkingDir", "User", "StopSignal", "Volumes"];
-    let Some(given) = Option::<serde_json::Map<String, serde_json::Value>>::deserialize(deserializer)? else { return Ok(None) };
-    let known = given
-        .into_iter()
-        .filter_map(|(key, value)| Some(((*KEYS.iter().find(|known| known.eq_ignore_ascii_case(&key))?).to_owned(), value)));
-    RunConfig::deserialize(serde_json::Value::Object(known.collect())).map(Some).map_err(serde::de::Error::custom)
-}
-
 impl Configuration {
     /// The part a container needs.
     pub fn image_config(&self) -> ImageConfig {
@@ -127,41 +214,45 @@ impl Configuration {
 #[derive(Debug, Clone)]
 pub enum Document {
     Index(Index),
-    Manifest(Manifest),
+    Manifest(Box<Manifest>),
 }
 
 /// Parses a manifest or an index; the media type inside wins over the one of the descriptor, and the shape over both.
 pub fn parse_document(bytes: &[u8]) -> Result<Document, Error> {
     let value: serde_json::Value =
-        serde_json::from_slice(bytes).map_err(|e| Error::Invalid(format!("the image manifest is not JSON: {e}")))?;
+        go_json::decode(bytes, MANIFEST_FIELDS).map_err(|e| Error::Invalid(format!("the image manifest is not JSON: {e}")))?;
     if value.get("schemaVersion").and_then(serde_json::Value::as_u64) == Some(1) {
         return Err(Error::Invalid(
-            "the image has a schema 1 manifest, which no tool writes any more; push it again with a current one".into(),
+            "the image has a schema 1 manifest, which is obsolete; convert it with `skopeo copy --format v2s2`".into(),
         ));
     }
     let invalid = |e: serde_json::Error| Error::Invalid(format!("the image manifest is malformed: {e}"));
-    if value.get("manifests").is_some() {
+    if value.get("manifests").is_some() || value["mediaType"] == MEDIA_INDEX {
         let index: Index = serde_json::from_value(value).map_err(invalid)?;
         for descriptor in &index.manifests {
             check_descriptor(descriptor)?;
         }
         return Ok(Document::Index(index));
     }
-    let manifest: Manifest = serde_json::from_value(value).map_err(invalid)?;
-    if manifest.layers.len() > limits::MAX_LAYERS {
-        return Err(Error::Invalid(format!("the image has {} layers, more than {}", manifest.layers.len(), limits::MAX_LAYERS)));
+    let mut manifest: Manifest = serde_json::from_value(value).map_err(invalid)?;
+    // An image may carry other blobs among its layers; they have no diff ID.
+    if manifest.layers.iter().any(Descriptor::is_filesystem_layer) {
+        manifest.layers.retain(Descriptor::is_filesystem_layer);
     }
     check_descriptor(&manifest.config)?;
     for layer in &manifest.layers {
         check_descriptor(layer)?;
     }
-    Ok(Document::Manifest(manifest))
+    Ok(Document::Manifest(Box::new(manifest)))
 }
 
 /// Parses an image configuration and checks that it fits the manifest's number of layers.
 pub fn parse_configuration(bytes: &[u8], layers: usize) -> Result<Configuration, Error> {
+    if layers > limits::MAX_LAYERS {
+        return Err(Error::Invalid(format!("the image has {layers} layers, more than {}", limits::MAX_LAYERS)));
+    }
     let configuration: Configuration =
-        serde_json::from_slice(bytes).map_err(|e| Error::Invalid(format!("the image configuration is malformed: {e}")))?;
+        go_json::decode(bytes, CONFIGURATION_FIELDS).map_err(|e| Error::Invalid(format!("the image configuration is malformed: {e}")))?;
     if configuration.rootfs.diff_ids.len() != layers {
         return Err(Error::Invalid(format!("the image has {layers} layers and {} diff_ids", configuration.rootfs.diff_ids.len())));
     }
@@ -188,18 +279,17 @@ pub fn architecture() -> &'static str {
     }
 }
 
-/// The entry of an index for Linux on `architecture`. Entries without platform count when nothing better is there and they are the only
-/// one.
+/// Returns the best entry of an index for Linux on `architecture`. As in containerd, entries
+/// without a platform come last, and the first of equals wins.
 pub fn choose_platform<'a>(index: &'a Index, architecture: &str) -> Result<&'a Descriptor, Error> {
-    let fits = |d: &&Descriptor| d.platform.as_ref().is_some_and(|p| p.os == "linux" && p.architecture == architecture);
-    // The plain variant first: `v8` of arm64, none for amd64 (an amd64 `v3` may not run here).
-    let plain = |d: &&Descriptor| d.platform.as_ref().and_then(|p| p.variant.as_deref()).is_none_or(|v| v.is_empty() || v == "v8");
-    if let Some(found) = index.manifests.iter().filter(fits).find(plain).or_else(|| index.manifests.iter().find(fits)) {
-        return Ok(found);
-    }
-    let unnamed: Vec<_> = index.manifests.iter().filter(|d| d.platform.is_none()).collect();
-    if let [only] = unnamed[..] {
-        return Ok(only);
+    let images = index.manifests.iter().filter(|entry| entry.is_manifest_or_index() && !entry.is_attestation());
+    let ranked = images.filter_map(|entry| {
+        let rank = entry.platform.as_ref().map_or(Some(u8::MAX), |platform| platform.rank(architecture))?;
+        let may_be_artifact = !CONFIG_MEDIA_TYPES.contains(&entry.artifact_type.as_str());
+        Some(((may_be_artifact, rank), entry))
+    });
+    if let Some((_, best)) = ranked.min_by_key(|(rank, _)| *rank) {
+        return Ok(best);
     }
     let offered: Vec<_> =
         index.manifests.iter().filter_map(|d| d.platform.as_ref()).map(|p| format!("{}/{}", p.os, p.architecture)).collect();
@@ -212,15 +302,14 @@ mod tests {
 
     fn descriptor(platform: Option<(&str, &str, Option<&str>)>, n: u8) -> Descriptor {
         Descriptor {
-            media_type: String::new(),
             digest: format!("sha256:{}", hex::encode([n; 32])),
             size: 1,
-            annotations: BTreeMap::new(),
             platform: platform.map(|(os, architecture, variant)| Platform {
                 os: os.into(),
                 architecture: architecture.into(),
                 variant: variant.map(Into::into),
             }),
+            ..Descriptor::default()
         }
     }
 
@@ -233,7 +322,11 @@ mod tests {
             ("plain before variant", vec![Some(("linux", "amd64", Some("v3"))), Some(("linux", "amd64", None))], Some(1)),
             ("only one, unnamed", vec![None], Some(0)),
             ("attestations are skipped", vec![Some(("unknown", "unknown", None)), Some(("linux", "amd64", None))], Some(1)),
-            ("two unnamed", vec![None, None], None),
+            ("two unnamed", vec![None, None], Some(0)),
+            ("alias", vec![Some(("linux", "aarch64", None)), Some(("Linux", "x86_64", None))], Some(1)),
+            ("v1 is plain", vec![Some(("linux", "amd64", Some("v3"))), Some(("linux", "amd64", Some("v1")))], Some(1)),
+            ("32-bit fallback", vec![Some(("linux", "arm64", None)), Some(("linux", "386", None))], Some(1)),
+            ("64-bit first", vec![Some(("linux", "386", None)), Some(("linux", "amd64", None))], Some(1)),
             ("none", vec![Some(("linux", "s390x", None))], None),
         ];
         for (name, platforms, expected) in cases {

@@ -6,27 +6,38 @@
 mod beneath;
 mod compression;
 mod content;
+mod credential_helper;
 pub mod credentials;
+mod digest;
 mod distribution;
 mod document;
 mod empty;
+mod failover;
+mod go_json;
 pub mod host;
+mod hosts_file;
 mod import;
 mod known;
+mod layout;
 pub mod limits;
 mod lower;
+mod pax;
 mod pull;
 pub mod reference;
 mod refusal;
+pub mod registries;
 mod sparse;
 mod tar_headers;
 #[cfg(test)]
 mod tests;
+mod tls;
+mod transport;
 mod tries;
 mod unpack;
 
 pub use document::architecture;
 pub use empty::write_empty_layout;
+pub use import::Naming;
 
 use content::Content;
 use credentials::Keyring;
@@ -37,6 +48,7 @@ use futures::{
 use host::HostImage;
 use known::Known;
 use reference::{Reference, Version};
+use registries::RegistryConfig;
 use std::{
     collections::{BTreeMap, BTreeSet},
     path::{Path, PathBuf},
@@ -147,7 +159,7 @@ pub struct ImageStore {
     content: Content,
     unpack_limits: limits::UnpackLimits,
     pulls: Pulls,
-    mirrors: Arc<pull::Mirrors>,
+    registries: Arc<RegistryConfig>,
     known: Known,
     host: Option<Arc<HostImage>>,
 }
@@ -162,12 +174,12 @@ impl ImageStore {
     pub fn open_with_limits(root: &Path, unpack_limits: limits::UnpackLimits) -> Result<Self, Error> {
         let root = std::path::absolute(root).map_err(|e| Error::io(format!("open {}", root.display()), e))?;
         let content = Content::open(&root, unpack_limits)?;
-        Ok(Self { root, content, unpack_limits, pulls: Pulls::default(), mirrors: Arc::default(), known: Known::default(), host: None })
+        Ok(Self { root, content, unpack_limits, pulls: Pulls::default(), registries: Arc::default(), known: Known::default(), host: None })
     }
 
-    /// Asks these hosts first, by the registry whose images they hold.
-    pub fn with_mirrors(self, mirrors: BTreeMap<String, Vec<String>>) -> Self {
-        Self { mirrors: Arc::new(mirrors), ..self }
+    /// Sets the mirrors, CAs and insecure hosts that pulls use.
+    pub fn with_registries(self, registries: RegistryConfig) -> Self {
+        Self { registries: Arc::new(registries), ..self }
     }
 
     /// Has an image of the machine's own root filesystem, too.
@@ -177,9 +189,16 @@ impl ImageStore {
 
     /// An OCI layout (directory or tar, gzip and zstd too) or a docker archive. `name` overrides the references found inside.
     pub async fn import(&self, path: &Path, name: Option<&str>) -> Result<Vec<Image>, Error> {
-        let (content, limits) = (self.content.clone(), self.unpack_limits);
-        let (path, name) = (path.to_path_buf(), name.map(str::to_string));
-        pull::blocking(move || import::import(&content, &path, name.as_deref(), limits)).await
+        self.import_as(path, name.map_or(Naming::FromArchive, |name| Naming::Reference(name.to_owned()))).await
+    }
+
+    /// Imports the layout or archive at `path` (`-` is standard input) and names its images.
+    ///
+    /// # Errors
+    /// If the archive is damaged, has no image for this host, or `naming` leaves an image unnamed.
+    pub async fn import_as(&self, path: &Path, naming: Naming) -> Result<Vec<Image>, Error> {
+        let (content, limits, path) = (self.content.clone(), self.unpack_limits, path.to_path_buf());
+        pull::blocking(move || import::import(&content, &path, &naming, limits)).await
     }
 
     /// All images in the order of their first reference. Damaged ones are left out with a warning.
@@ -264,22 +283,21 @@ impl ImageStore {
 
     /// From its registry; `keyring` is tried before the machine's credentials. Concurrent pulls of one reference by one keyring are one
     /// pull.
-    pub async fn pull_with(&self, reference: &str, mut keyring: Keyring) -> Result<Image, Error> {
+    pub async fn pull_with(&self, reference: &str, keyring: Keyring) -> Result<Image, Error> {
         if host::is_named(reference) {
             return self.host.as_ref().map(|host| host.image()).ok_or(Error::HostImage);
         }
         let reference = Reference::parse(reference)?;
         let key = format!("{reference} {}", keyring.fingerprint());
-        keyring.extend(Keyring::of_machine());
         let shared: SharedPull = {
             let mut pulls = self.pulls.0.lock().unwrap_or_else(PoisonError::into_inner);
             pulls.retain(|_, pull| pull.upgrade().is_some());
             match pulls.get(&key).and_then(WeakShared::upgrade) {
                 Some(running) => running,
                 None => {
-                    let (content, mirrors) = (self.content.clone(), self.mirrors.clone());
+                    let (content, registries) = (self.content.clone(), self.registries.clone());
                     let started =
-                        async move { pull::pull(&content, &reference, &keyring, &mirrors).await.map_err(Arc::new) }.boxed().shared();
+                        async move { pull::pull(&content, &reference, &keyring, registries).await.map_err(Arc::new) }.boxed().shared();
                     if let Some(weak) = started.downgrade() {
                         pulls.insert(key, weak);
                     }
@@ -331,12 +349,12 @@ fn find(content: &Content, index: &content::ReferenceIndex, wanted: &str) -> Res
             return Ok(index.references.iter().find(same).map(|(_, named)| named.manifest.clone()).into_iter().collect());
         }
     }
-    let digits = wanted.strip_prefix("sha256:").unwrap_or(wanted);
-    if digits.len() >= 12 && digits.len() <= 64 && digits.bytes().all(|b| b.is_ascii_hexdigit()) {
+    let digits = digest::strip_algorithm(wanted);
+    if digits.len() >= 12 && digits.bytes().all(|b| b.is_ascii_hexdigit()) {
         let (mut ids, mut found) = (BTreeSet::new(), BTreeSet::new());
         for named in index.references.values() {
             if let Ok((manifest, _)) = content.manifest(&named.manifest)
-                && manifest.config.digest.trim_start_matches("sha256:").starts_with(digits)
+                && digest::strip_algorithm(&manifest.config.digest).starts_with(digits)
             {
                 ids.insert(manifest.config.digest);
                 found.insert(named.manifest.clone());

@@ -8,7 +8,7 @@ use std::time::Duration;
 pub const MAX_MANIFEST_BYTES: u64 = 4 << 20;
 /// Bytes of an image configuration.
 pub const MAX_CONFIG_BYTES: u64 = 8 << 20;
-/// Bytes of the answer that holds a registry's token.
+/// Bytes of a token response, and of a credential helper's output.
 pub const MAX_TOKEN_BYTES: u64 = 1 << 20;
 /// Bytes of a registry's refusal; of a longer one only the status is told.
 pub const MAX_REFUSAL_BYTES: u64 = 16 << 10;
@@ -18,12 +18,10 @@ pub const MAX_REDIRECTIONS: usize = 10;
 pub const MAX_LOGINS: usize = 32;
 /// Bytes before the content of one entry of an archive: its header, long names, attributes. They are read into memory.
 pub const MAX_ENTRY_HEADER_BYTES: u64 = 4 << 20;
-/// Layers of one image; overlay mounts take about this many lower directories in one page of options.
-pub const MAX_LAYERS: usize = 127;
+/// Layers of one image. overlayfs stacks 500 lower directories, and the runtime adds one.
+pub const MAX_LAYERS: usize = 499;
 /// Depth of indexes within indexes before a manifest must be reached.
 pub const MAX_INDEX_DEPTH: usize = 4;
-/// Images in one layout or docker archive.
-pub const MAX_IMAGES_PER_ARCHIVE: usize = 64;
 /// Longest path inside a layer, in bytes (PATH_MAX).
 pub const MAX_PATH_BYTES: usize = 4096;
 /// Links that one path inside a layer may go through where directories are missing, as many as the kernel follows.
@@ -36,6 +34,14 @@ pub const MAX_XATTR_BYTES: usize = 64 << 10;
 pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(15);
 /// Silence of a registry in the middle of an answer before a pull gives up.
 pub const READ_TIMEOUT: Duration = Duration::from_secs(60);
+/// Time after which a credential helper is killed and the pull continues without it.
+pub const CREDENTIAL_HELPER_TIMEOUT: Duration = Duration::from_secs(30);
+/// Retries of a manifest request that an overloaded registry has rejected.
+pub const MANIFEST_RETRIES: u32 = 4;
+/// Delay before each retry of a manifest request.
+pub const MANIFEST_RETRY_DELAY: Duration = Duration::from_millis(if cfg!(test) { 1 } else { 200 });
+/// External `urls` of one layer that are tried.
+pub const MAX_LAYER_URLS: usize = 8;
 /// Layers that one pull downloads at the same time.
 pub const CONCURRENT_DOWNLOADS: usize = 3;
 /// Pulled images that one process unpacks at the same time.

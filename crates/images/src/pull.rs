@@ -7,63 +7,45 @@ use crate::{
     Error, Image,
     content::Content,
     credentials::Keyring,
-    distribution::{Login, Manifest, Repository},
-    document::{Descriptor, Document, MEDIA_MANIFEST, architecture, choose_platform, parse_configuration, parse_document},
+    digest::{self, Hasher},
+    distribution::{Manifest, Repository},
+    document::{self, Descriptor, Document, architecture, choose_platform, parse_configuration, parse_document},
+    failover::Failover,
+    hosts_file::Capability,
     limits,
     reference::{Reference, Version},
     refusal::Refusal,
+    registries::RegistryConfig,
     tries::Tries,
 };
 use futures::{StreamExt, TryStreamExt, stream};
 use piecework_causes::with_causes;
 use reqwest::StatusCode;
-use sha2::{Digest, Sha256};
-use std::{collections::BTreeMap, io::Cursor};
+use std::sync::Arc;
 use tokio::io::{AsyncSeekExt, AsyncWriteExt};
 
-/// Hosts that are asked first, by registry.
-pub type Mirrors = BTreeMap<String, Vec<String>>;
-
-/// Pulls `reference`; blobs that are in the store already are not fetched again. The registry's own answer counts when no mirror has the
-/// image.
-pub async fn pull(content: &Content, reference: &Reference, keyring: &Keyring, mirrors: &Mirrors) -> Result<Image, Error> {
-    for host in mirrors.get(&reference.registry).into_iter().flatten() {
-        match from_host(content, reference, host, keyring).await {
-            Ok(image) => return Ok(image),
-            Err(error) => tracing::debug!(host, %error, "a mirror did not give the image"),
+/// Pulls `reference`. Blobs that the store already has are not fetched again.
+pub async fn pull(content: &Content, reference: &Reference, keyring: &Keyring, config: Arc<RegistryConfig>) -> Result<Image, Error> {
+    let name = reference.registry.clone();
+    let endpoints = reading(move || config.find_endpoints(&name)).await?;
+    let registry = Registry { endpoints: Failover::new(reference, keyring, endpoints), reference };
+    let mut version = reference.version.clone();
+    let stored = registry.find_stored(content).await?;
+    let is_split = registry.endpoints.has_split_capabilities();
+    if stored.is_some() || is_split {
+        let current = registry.resolve().await?;
+        if let Some((_, image)) = stored.filter(|(digest, _)| *digest == current) {
+            return Ok(image);
         }
-    }
-    from_host(content, reference, &reference.registry, keyring).await
-}
-
-/// Tries one set of credentials after the other while the host refuses them, then none: an old login must not keep public images away.
-async fn from_host(content: &Content, reference: &Reference, host: &str, keyring: &Keyring) -> Result<Image, Error> {
-    let known = keyring.candidates(host, &reference.repository).into_iter().map(Some);
-    let mut last = None;
-    for login in known.chain([None]) {
-        match pull_as(content, reference, host, login).await {
-            Err(error @ Error::Denied { .. }) => last = Some(error),
-            other => return other,
+        if is_split && matches!(version, Version::Tag(_)) {
+            version = Version::Digest(current);
         }
-    }
-    Err(last.unwrap_or_else(|| Error::NotFound(reference.to_string())))
-}
-
-async fn pull_as(content: &Content, reference: &Reference, host: &str, login: Option<Login>) -> Result<Image, Error> {
-    let failed = |message: String| Error::Pull { reference: reference.to_string(), message };
-    let repository = Repository::new(host, &reference.repository, login).map_err(|refusal| failed(refusal.explain(host)))?;
-    let registry = Registry { repository, reference, host };
-    if let Some(image) = registry.unchanged(content).await? {
-        return Ok(image);
     }
     let adding = {
         let content = content.clone();
         blocking(move || content.adding()).await?
     };
-    let (digest, descriptor) = registry.manifest(content, limits::MAX_INDEX_DEPTH).await?;
-    let Document::Manifest(manifest) = parse_document(&content.read_blob(&descriptor.digest, limits::MAX_MANIFEST_BYTES)?)? else {
-        return Err(failed("the registry's index has no manifest in it".into()));
-    };
+    let (digest, manifest_digest, manifest) = registry.store_manifest(content, version).await?;
     registry.blob(content, &manifest.config, limits::MAX_CONFIG_BYTES).await?;
     parse_configuration(&content.read_blob(&manifest.config.digest, limits::MAX_CONFIG_BYTES)?, manifest.layers.len())?;
     let registry = &registry;
@@ -76,7 +58,7 @@ async fn pull_as(content: &Content, reference: &Reference, host: &str, login: Op
     let turn = UNPACKING.acquire().await;
     let unpack = move || {
         let _turn = turn;
-        content.complete(&adding, &descriptor.digest, &digest, &names, true)
+        content.complete(&adding, &manifest_digest, &digest, &names, true)
     };
     blocking(unpack).await
 }
@@ -100,29 +82,26 @@ pub async fn blocking<T: Send + 'static>(work: impl FnOnce() -> Result<T, Error>
 
 /// Where one reference is pulled from.
 struct Registry<'a> {
-    repository: Repository,
+    endpoints: Failover<'a>,
     reference: &'a Reference,
-    host: &'a str,
 }
 
-fn digest_of(bytes: &[u8]) -> String {
-    format!("sha256:{}", hex::encode(Sha256::digest(bytes)))
+/// Returns the tag or digest, and the capability that a host needs to serve it.
+fn split_version(version: &Version) -> (&str, Capability) {
+    match version {
+        Version::Tag(tag) => (tag, Capability::Resolve),
+        Version::Digest(digest) => (digest, Capability::Pull),
+    }
 }
 
 impl Registry<'_> {
-    fn failed(&self, refusal: &Refusal) -> Error {
-        let (reference, message) = (self.reference.to_string(), refusal.explain(self.host));
+    fn failed(&self, repository: &Repository, refusal: &Refusal) -> Error {
+        let (reference, message) = (self.reference.to_string(), refusal.explain(repository.host()));
         if refusal.is_denied() { Error::Denied { reference, message } } else { Error::Pull { reference, message } }
     }
 
-    fn version(&self) -> &str {
-        let (Version::Tag(version) | Version::Digest(version)) = &self.reference.version;
-        version
-    }
-
-    /// The image that was pulled by this reference before, if the registry still means the same one. Only its digest is asked for: whoever
-    /// gets a manifest has pulled, and registries count pulls and refuse them after some.
-    async fn unchanged(&self, content: &Content) -> Result<Option<Image>, Error> {
+    /// Returns the image that was last pulled by this reference, with its digest in the registry.
+    async fn find_stored(&self, content: &Content) -> Result<Option<(String, Image)>, Error> {
         let (content, name) = (content.clone(), self.reference.to_string());
         let stored = reading(move || {
             let index = content.references()?;
@@ -130,39 +109,48 @@ impl Registry<'_> {
             // One that is damaged is pulled again.
             Ok(named.and_then(|named| Some((named.digest.clone(), content.image(&named.manifest, &index).ok()?))))
         });
-        let Some((digest, image)) = stored.await? else { return Ok(None) };
-        let current = match self.repository.digest(self.version()).await.map_err(|e| self.failed(&e))? {
-            Some(current) => current,
-            None => digest_of(&self.repository.manifest(self.version()).await.map_err(|e| self.failed(&e))?.bytes),
-        };
-        Ok((current == digest).then_some(image))
+        stored.await
     }
 
-    /// Stores this platform's manifest. Returns the digest the reference has in the registry and the manifest's descriptor.
-    async fn manifest(&self, content: &Content, depth: usize) -> Result<(String, Descriptor), Error> {
-        let mut wanted = matches!(self.reference.version, Version::Digest(_)).then(|| self.version().to_owned());
-        let mut top = None;
-        for _ in 0..=depth {
-            let version = wanted.as_deref().unwrap_or(self.version());
-            let Manifest { bytes, promised } = self.repository.manifest(version).await.map_err(|e| self.failed(&e))?;
-            let actual = digest_of(&bytes);
-            if let Some(other) = wanted.iter().chain(&promised).find(|digest| **digest != actual) {
-                return Err(self.mismatch(other, &actual));
+    /// Returns the reference's current digest. Uses HEAD, which does not count against rate limits.
+    async fn resolve(&self) -> Result<String, Error> {
+        let (name, capability) = split_version(&self.reference.version);
+        let request = |repository: Arc<Repository>| async move {
+            match repository.digest(name).await.map_err(|refusal| self.failed(&repository, &refusal))? {
+                Some(current) => Ok(current),
+                None => self.fetch_document(repository, &self.reference.version).await.map(|(digest, ..)| digest),
             }
-            let top = top.get_or_insert_with(|| actual.clone()).clone();
-            match parse_document(&bytes)? {
-                Document::Index(index) => wanted = Some(choose_platform(&index, architecture())?.digest.clone()),
-                Document::Manifest(_) => {
-                    let size = bytes.len() as u64;
-                    content.add_blob(&mut Cursor::new(&bytes), Some((&actual, size)))?;
-                    let descriptor = Descriptor {
-                        media_type: MEDIA_MANIFEST.into(),
-                        digest: actual,
-                        size,
-                        annotations: Default::default(),
-                        platform: None,
-                    };
-                    return Ok((top, descriptor));
+        };
+        self.endpoints.run(capability, request).await
+    }
+
+    /// Fetches and verifies a manifest or an index. Returns its digest, bytes and parsed form.
+    async fn fetch_document(&self, repository: Arc<Repository>, version: &Version) -> Result<(String, Vec<u8>, Document), Error> {
+        let (name, _) = split_version(version);
+        let Manifest { bytes, promised } = repository.manifest(name).await.map_err(|refusal| self.failed(&repository, &refusal))?;
+        let expected = if matches!(version, Version::Digest(_)) { Some(name) } else { promised.as_deref() };
+        let actual = digest::compute(&bytes, expected);
+        match (parse_document(&bytes), expected.filter(|expected| *expected != actual)) {
+            // The digest of a schema 1 manifest excludes its signature; report the schema instead.
+            (Err(error), _) if matches!(version, Version::Tag(_)) => Err(error),
+            (_, Some(expected)) => Err(self.mismatch(expected, &actual)),
+            (document, None) => Ok((actual, bytes, document?)),
+        }
+    }
+
+    /// Stores this platform's manifest. Returns the digests of `version` and of that manifest.
+    async fn store_manifest(&self, content: &Content, mut version: Version) -> Result<(String, String, document::Manifest), Error> {
+        let mut top = None;
+        for _ in 0..=limits::MAX_INDEX_DEPTH {
+            let (_, capability) = split_version(&version);
+            let (digest, bytes, document) = self.endpoints.run(capability, |repository| self.fetch_document(repository, &version)).await?;
+            let top = top.get_or_insert_with(|| digest.clone()).clone();
+            match document {
+                Document::Index(index) => version = Version::Digest(choose_platform(&index, architecture())?.digest.clone()),
+                Document::Manifest(manifest) => {
+                    manifest.ensure_image()?;
+                    content.add_blob(&mut bytes.as_slice(), Some((&digest, bytes.len() as u64)))?;
+                    return Ok((top, digest, *manifest));
                 }
             }
         }
@@ -183,16 +171,40 @@ impl Registry<'_> {
         if descriptor.size > limit {
             return Err(Error::Invalid(format!("the blob {} has {} bytes, more than {limit}", descriptor.digest, descriptor.size)));
         }
+        if let Some(bytes) = descriptor.decode_data() {
+            return content.add_blob(&mut bytes.as_slice(), Some((&descriptor.digest, descriptor.size))).map(drop);
+        }
+        let download = |url| self.endpoints.run(Capability::Pull, move |repository| self.download(repository, content, descriptor, url));
+        let Err(error) = download(None).await else { return Ok(()) };
+        for url in descriptor.urls.iter().take(limits::MAX_LAYER_URLS) {
+            // The image's author chooses the URL, so its response stays out of the Pod's events.
+            match download(Some(url.as_str())).await {
+                Ok(()) => return Ok(()),
+                Err(error) => tracing::warn!(url, %error, "failed to download a layer from its external URL"),
+            }
+        }
+        Err(error)
+    }
+
+    async fn download(
+        &self,
+        repository: Arc<Repository>,
+        content: &Content,
+        descriptor: &Descriptor,
+        url: Option<&str>,
+    ) -> Result<(), Error> {
         let file = content.temporary_file()?;
         let clone = file.as_file().try_clone().map_err(|e| Error::io("write a blob", e))?;
         let mut writer = tokio::io::BufWriter::with_capacity(limits::COPY_BUFFER_BYTES, tokio::fs::File::from_std(clone));
-        let mut digest = Sha256::new();
+        let mut digest = Hasher::new(Some(&descriptor.digest));
         let (mut total, mut tries) = (0u64, Tries::default());
         // A download that breaks off goes on where it ended, if the registry can do that.
         loop {
-            let mut source = match self.repository.blob(&descriptor.digest, total).await {
+            let mut source = match repository.blob(&descriptor.digest, url, total).await {
                 Err(refusal) => {
-                    let Some(pause) = tries.next_pause(total).filter(|_| refusal.may_pass()) else { return Err(self.failed(&refusal)) };
+                    let Some(pause) = tries.next_pause(total).filter(|_| refusal.may_pass() && repository.has_succeeded()) else {
+                        return Err(self.failed(&repository, &refusal));
+                    };
                     tracing::debug!(blob = descriptor.digest, total, "a registry does not give a blob; it is asked again");
                     tokio::time::sleep(pause).await;
                     continue;
@@ -202,7 +214,7 @@ impl Registry<'_> {
                     writer.flush().await.map_err(|e| Error::io("write a blob", e))?;
                     writer.seek(std::io::SeekFrom::Start(0)).await.map_err(|e| Error::io("write a blob", e))?;
                     file.as_file().set_len(0).map_err(|e| Error::io("write a blob", e))?;
-                    (digest, total) = (Sha256::new(), 0);
+                    (digest, total) = (Hasher::new(Some(&descriptor.digest)), 0);
                     all
                 }
             };
@@ -243,7 +255,7 @@ impl Registry<'_> {
             tokio::time::sleep(pause).await;
         }
         writer.flush().await.map_err(|e| Error::io("write a blob", e))?;
-        let actual = format!("sha256:{}", hex::encode(digest.finalize()));
+        let actual = digest.finish();
         if actual != descriptor.digest || total != descriptor.size {
             return Err(self.mismatch(&descriptor.digest, &actual));
         }

@@ -67,8 +67,7 @@ impl Reference {
             Some(_) => (DEFAULT_REGISTRY.to_string(), path.to_string()),
             None => (DEFAULT_REGISTRY.to_string(), format!("library/{path}")),
         };
-        let registry =
-            if registry == "index.docker.io" || registry == "registry-1.docker.io" { DEFAULT_REGISTRY.to_string() } else { registry };
+        let registry = canonical_registry(&registry).to_owned();
         let repository =
             if registry == DEFAULT_REGISTRY && !repository.contains('/') { format!("library/{repository}") } else { repository };
         if !valid_registry(&registry) {
@@ -118,13 +117,17 @@ pub fn is_loopback(registry: &str) -> bool {
     host == "localhost" || host.ends_with(".localhost") || host.parse::<std::net::IpAddr>().is_ok_and(|ip| ip.is_loopback())
 }
 
-/// The digest in its canonical spelling, if it is a SHA-256 one.
+/// Returns the digest if it is a well-formed SHA-256, SHA-384 or SHA-512 digest.
 pub fn checked_digest(digest: &str) -> Option<String> {
-    let hex = digest.strip_prefix("sha256:")?;
-    (hex.len() == 64 && hex.bytes().all(|b| b.is_ascii_digit() || (b'a'..=b'f').contains(&b))).then(|| digest.to_string())
+    crate::digest::split(digest).map(|_| digest.to_string())
 }
 
-fn valid_registry(registry: &str) -> bool {
+/// Maps Docker Hub's addresses to its name in references.
+pub(crate) fn canonical_registry(host: &str) -> &str {
+    if matches!(host, "index.docker.io" | "registry-1.docker.io") { DEFAULT_REGISTRY } else { host }
+}
+
+pub(crate) fn valid_registry(registry: &str) -> bool {
     let (host, port) = match registry.strip_prefix('[') {
         Some(rest) => match rest.split_once(']') {
             Some((ip, "")) => return ip.parse::<std::net::Ipv6Addr>().is_ok(),

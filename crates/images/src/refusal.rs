@@ -39,9 +39,16 @@ impl Refusal {
     pub fn may_pass(&self) -> bool {
         match self {
             Refusal::Request(_) => true,
-            Refusal::Status { status, .. } => *status == StatusCode::UNAUTHORIZED || status.is_server_error() || self.is_too_many(),
+            Refusal::Status { status, .. } => {
+                *status == StatusCode::UNAUTHORIZED || status.is_server_error() || self.is_too_many() || self.is_overload()
+            }
             Refusal::Other(_) => false,
         }
+    }
+
+    /// Whether the registry is overloaded: the statuses that containerd retries.
+    pub fn is_overload(&self) -> bool {
+        matches!(self, Refusal::Status { status, .. } if matches!(status.as_u16(), 408 | 429 | 500 | 503 | 504))
     }
 
     /// Whether another login may do better.
@@ -61,6 +68,15 @@ impl Refusal {
     /// For the user. A status comes with the words of the standard: programs such as Airflow look for them before they give a Pod up.
     pub fn explain(&self, registry: &str) -> String {
         match self {
+            Refusal::Request(error) if is_plain_http(error) => format!(
+                "the registry {registry} does not speak TLS; to allow plain HTTP, pass --insecure-registry {registry} or give it an \
+                 http:// address in hosts.toml"
+            ),
+            Refusal::Request(error) if matches!(find_tls_error(error), Some(rustls::Error::InvalidCertificate(_))) => format!(
+                "the certificate of the registry {registry} was rejected ({}); to trust a private CA or a self-signed certificate, save \
+                 it as {registry}/ca.crt in the --hosts-dir directory or set SSL_CERT_FILE",
+                with_causes(error)
+            ),
             Refusal::Request(error) if error.is_connect() => format!(
                 "the registry {registry} cannot be reached ({}); import the image instead, or name a registry that can be reached",
                 with_causes(error)
@@ -81,5 +97,18 @@ impl Refusal {
                 }
             }
         }
+    }
+}
+
+/// Whether the server responded to a TLS handshake with something other than TLS.
+pub fn is_plain_http(error: &reqwest::Error) -> bool {
+    matches!(find_tls_error(error), Some(rustls::Error::InvalidMessage(rustls::InvalidMessage::InvalidContentType)))
+}
+
+fn find_tls_error<'a>(error: &'a (dyn std::error::Error + 'static)) -> Option<&'a rustls::Error> {
+    // `io::Error::source` skips the error that it wraps.
+    match error.downcast_ref::<std::io::Error>() {
+        Some(wrapper) => find_tls_error(wrapper.get_ref()?),
+        None => error.downcast_ref().or_else(|| find_tls_error(error.source()?)),
     }
 }

@@ -3,7 +3,11 @@
 //! In: an entry and its PAX records. Out: the file's name, its size, and where its parts belong. Never: a part outside the file or out of
 //! order; the name that GNU tar makes up for programs that do not know of this.
 
-use crate::{Error, limits::MAX_SPARSE_PARTS, unpack::broken};
+use crate::{
+    Error,
+    limits::MAX_SPARSE_PARTS,
+    pax::{PaxRecords, parse_number},
+};
 use std::{
     ffi::OsStr,
     io::{self, Read},
@@ -19,43 +23,42 @@ pub struct Sparse {
     pub name: PathBuf,
     /// In bytes, with the holes.
     pub size: u64,
+    /// Alternating offsets and lengths, for versions 0.0 and 0.1, which keep them in the header.
+    map: Option<Vec<u64>>,
 }
 
 impl Sparse {
     /// None: a file like others. `path`: what the entry is called.
-    pub fn of<R: Read>(entry: &mut tar::Entry<'_, R>, path: &Path) -> Result<Option<Self>, Error> {
-        let Some(records) = entry.pax_extensions().map_err(broken)? else { return Ok(None) };
-        let (mut version, mut name, mut size, mut found) = ((false, false), None, None, false);
-        // Records that cannot be read are somebody else's: a value may hold anything.
-        for record in records.filter_map(Result::ok) {
-            let Some(key) = record.key_bytes().strip_prefix(b"GNU.sparse.") else { continue };
-            found = true;
-            let value = record.value_bytes();
-            if key == b"major" {
-                version.0 = value == b"1";
-            } else if key == b"minor" {
-                version.1 = value == b"0";
-            } else if key == b"name" {
-                name = Some(PathBuf::from(OsStr::from_bytes(value)));
-            } else if key == b"realsize" {
-                size = std::str::from_utf8(value).ok().and_then(|text| text.parse::<u64>().ok());
+    pub fn of(pax: &PaxRecords, path: &Path) -> Result<Option<Self>, Error> {
+        if pax.with_prefix("GNU.sparse.").next().is_none() {
+            return Ok(None);
+        }
+        let unsupported = || Error::Invalid(format!("the archive's entry {path:?} is a sparse file in a format that is not supported"));
+        let map = match (pax.get("GNU.sparse.major"), pax.get("GNU.sparse.minor")) {
+            (Some(b"1"), Some(b"0")) => None,
+            (None | Some(b"0"), _) => {
+                let records = pax
+                    .with_prefix("GNU.sparse.")
+                    .filter(|(key, value)| matches!(*key, b"map" | b"offset" | b"numbytes") && !value.is_empty());
+                let numbers = records.flat_map(|(_, value)| value.split(|byte| *byte == b',')).map(parse_number);
+                Some(numbers.collect::<Option<Vec<u64>>>().ok_or_else(unsupported)?)
             }
-        }
-        match (name, size) {
-            _ if !found => Ok(None),
-            (Some(name), Some(size)) if version == (true, true) => Ok(Some(Self { name, size })),
-            _ => Err(Error::Invalid(format!(
-                "the archive's entry {path:?} is a file with holes, packed in a way that is not supported (GNU tar's --sparse-version=1.0 \
-                 is); it is refused"
-            ))),
-        }
+            _ => return Err(unsupported()),
+        };
+        let size = pax.get("GNU.sparse.realsize").or(pax.get("GNU.sparse.size")).and_then(parse_number).ok_or_else(unsupported)?;
+        let name = pax.get("GNU.sparse.name").map_or(path, |name| Path::new(OsStr::from_bytes(name)));
+        Ok(Some(Self { name: name.to_owned(), size, map }))
     }
 
     /// Reads the map: place and length of each part. The parts themselves are what follows.
     pub fn parts<R: Read>(&self, source: &mut R) -> io::Result<Vec<(u64, u64)>> {
         let wrong = || io::Error::new(io::ErrorKind::InvalidData, "the map of a file with holes is wrong");
         let (mut block, mut at) = ([0u8; BLOCK], BLOCK);
+        let mut from_header = self.map.as_ref().map(|map| std::iter::once(map.len().div_ceil(2) as u64).chain(map.iter().copied()));
         let mut number = || -> io::Result<u64> {
+            if let Some(numbers) = &mut from_header {
+                return numbers.next().ok_or_else(wrong);
+            }
             let mut number = 0u64;
             loop {
                 if at == BLOCK {

@@ -6,10 +6,11 @@
 
 use std::{
     cell::Cell,
+    collections::VecDeque,
     io::{self, Read},
 };
 
-use crate::limits::MAX_ENTRY_HEADER_BYTES;
+use crate::{limits::MAX_ENTRY_HEADER_BYTES, pax::PaxRecords};
 
 /// Bytes of a block of tar: headers and the content of files begin at multiples of it.
 const BLOCK: u64 = 512;
@@ -34,21 +35,40 @@ impl Part {
 pub struct TarHeaders<'a, R> {
     pub inner: R,
     part: &'a Cell<Part>,
+    /// Receives the PAX records of the next entry.
+    pax: &'a Cell<PaxRecords>,
+    /// The part of a PAX header's body that the library has not read yet.
+    pending: VecDeque<u8>,
     position: u64,
 }
 
 impl<'a, R> TarHeaders<'a, R> {
-    pub fn new(inner: R, part: &'a Cell<Part>) -> Self {
-        TarHeaders { inner, part, position: 0 }
+    pub fn new(inner: R, part: &'a Cell<Part>, pax: &'a Cell<PaxRecords>) -> Self {
+        TarHeaders { inner, part, pax, pending: VecDeque::new(), position: 0 }
     }
 }
 
 impl<R: Read> TarHeaders<'_, R> {
+    /// Reads ahead if `header` starts a PAX extended header.
+    fn extract_pax(&mut self, header: &tar::Header) -> io::Result<()> {
+        if header.entry_type().is_pax_local_extensions() && has_its_checksum(header) {
+            let mut body = Vec::new();
+            self.inner.by_ref().take(header.entry_size()?.min(MAX_ENTRY_HEADER_BYTES)).read_to_end(&mut body)?;
+            self.pax.set(PaxRecords::extract(&mut body));
+            self.pending = body.into();
+        }
+        Ok(())
+    }
+
     fn read_headers(&mut self, buffer: &mut [u8], after: u64) -> io::Result<usize> {
+        if !self.pending.is_empty() {
+            return self.pending.read(buffer);
+        }
         if buffer.len() as u64 == BLOCK && self.position.is_multiple_of(BLOCK) {
             let count = io::copy(&mut self.inner.by_ref().take(BLOCK), &mut &mut *buffer)?;
             if count == BLOCK {
                 as_go_reads_it(buffer);
+                self.extract_pax(tar::Header::from_byte_slice(buffer))?;
             }
             return Ok(count as usize);
         }
@@ -67,7 +87,7 @@ impl<R: Read> TarHeaders<'_, R> {
 impl<R: Read> Read for TarHeaders<'_, R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let count = match self.part.get() {
-            Part::Content => self.inner.read(buffer)?,
+            Part::Content => (&mut self.pending).chain(&mut self.inner).read(buffer)?,
             Part::Headers { after, room } => {
                 let count = self.read_headers(buffer, after)?;
                 let why = || format!("an entry of the archive has more than {MAX_ENTRY_HEADER_BYTES} bytes of names and attributes");

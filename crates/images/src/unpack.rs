@@ -10,6 +10,7 @@ use crate::{
     compression::Metered,
     limits::{COPY_BUFFER_BYTES, MAX_XATTR_BYTES, UnpackLimits},
     lower::Lower,
+    pax::PaxRecords,
     sparse::Sparse,
     tar_headers::{Part, TarHeaders},
 };
@@ -71,6 +72,8 @@ struct Unpacker {
     directory_times: BTreeMap<PathBuf, u64>,
     skipped_devices: u64,
     buffer: Vec<u8>,
+    /// The PAX records of the current entry.
+    pax: PaxRecords,
 }
 
 /// Unpacks a plain tar stream below `target`, an empty directory. `lower`: the files of the layers below, the lowest first.
@@ -87,14 +90,16 @@ pub fn unpack(source: impl Read, target: &Path, purpose: Purpose, lower: &[PathB
         directory_times: BTreeMap::new(),
         skipped_devices: 0,
         buffer: vec![0; COPY_BUFFER_BYTES],
+        pax: PaxRecords::default(),
     };
-    let part = Cell::new(Part::headers(0));
-    let mut archive = tar::Archive::new(TarHeaders::new(Metered::new(source, limits.bytes), &part));
+    let (part, pax) = (Cell::new(Part::headers(0)), Cell::default());
+    let mut archive = tar::Archive::new(TarHeaders::new(Metered::new(source, limits.bytes), &part, &pax));
     for entry in archive.entries().map_err(broken)? {
         part.set(Part::Content);
         unpacker.count_entries(1)?;
         let mut entry = entry.map_err(broken)?;
         let end = entry.raw_file_position().saturating_add(entry.size());
+        unpacker.pax = pax.take();
         unpacker.entry(&mut entry)?;
         // What was not wanted of it is no part of the next header. It may be holes, without end.
         let unwanted = io::copy(&mut entry.take(limits.bytes.saturating_add(1)), &mut io::sink()).map_err(broken)?;
@@ -132,13 +137,18 @@ impl Unpacker {
     }
 
     fn entry<R: Read>(&mut self, entry: &mut tar::Entry<'_, R>) -> Result<(), Error> {
-        let mut path = PathBuf::from(OsString::from_vec(entry.path_bytes().into_owned()));
-        let kind = entry.header().entry_type();
+        let mut path =
+            PathBuf::from(OsString::from_vec(self.pax.get("path").map_or_else(|| entry.path_bytes().into_owned(), <[u8]>::to_vec)));
+        let kind = match entry.header().entry_type() {
+            // Pre-POSIX archives mark directories only by a trailing slash.
+            tar::EntryType::Regular if entry.size() == 0 && path.as_os_str().as_bytes().ends_with(b"/") => tar::EntryType::Directory,
+            kind => kind,
+        };
         if matches!(kind, tar::EntryType::XGlobalHeader) {
             return Ok(());
         }
         let regular = matches!(kind, tar::EntryType::Regular | tar::EntryType::Continuous);
-        let sparse = if regular { Sparse::of(entry, &path)? } else { None };
+        let sparse = if regular { Sparse::of(&self.pax, &path)? } else { None };
         if let Some(sparse) = &sparse {
             path.clone_from(&sparse.name);
         }
@@ -169,6 +179,12 @@ impl Unpacker {
                 let fifo = fs::openat(&parent, &*name, flags, Mode::empty()).map_err(|e| explain(&path, "open", e))?;
                 self.attributes(entry, &fifo, &path)?;
                 self.time(entry, &parent, &name)
+            }
+            // A layer packed from an overlayfs upper directory has whiteouts in this form.
+            tar::EntryType::Char if self.purpose == Purpose::Layer && is_device_zero(entry.header()) => {
+                self.make_room(&parent, &name, &path)?;
+                fs::mknodat(&parent, &*name, FileType::CharacterDevice, Mode::empty(), 0)
+                    .map_err(|e| explain(&path, "create the whiteout", e))
             }
             tar::EntryType::Char | tar::EntryType::Block | tar::EntryType::Fifo => {
                 // A container's /dev is made by the runtime; a device from an archive could only do harm.
@@ -272,7 +288,7 @@ impl Unpacker {
     }
 
     fn symbolic_link<R: Read>(&self, entry: &tar::Entry<'_, R>, parent: &OwnedFd, name: &OsStr, path: &Path) -> Result<(), Error> {
-        let target = link_name(entry, path)?;
+        let target = link_name(entry, &self.pax, path)?;
         self.make_room(parent, name, path)?;
         fs::symlinkat(&*target, parent, name).map_err(|e| explain(path, "create the link", e))?;
         if let (true, Purpose::Layer) = (self.root, self.purpose) {
@@ -284,9 +300,9 @@ impl Unpacker {
     }
 
     fn hard_link<R: Read>(&self, entry: &tar::Entry<'_, R>, parent: &OwnedFd, name: &OsStr, path: &Path) -> Result<(), Error> {
-        let target = PathBuf::from(link_name(entry, path)?);
+        let target = PathBuf::from(link_name(entry, &self.pax, path)?);
         let refuse = |why: &str| Error::Invalid(format!("the archive's hard link {path:?} points at {target:?}, {why}; it is refused"));
-        let Some((directory, last)) = split(&target).map_err(|_| refuse("which leaves the root"))? else {
+        let Some((directory, last)) = split(&target)? else {
             return Err(refuse("the root"));
         };
         let from = self.jail.directory(&directory).map_err(|e| match e {
@@ -301,7 +317,16 @@ impl Unpacker {
             _ => {}
         }
         self.make_room(parent, name, path)?;
-        fs::linkat(&from, &*last, parent, name, AtFlags::empty()).map_err(|e| explain(path, "create the hard link", e))
+        fs::linkat(&from, &*last, parent, name, AtFlags::empty()).map_err(|e| explain(path, "create the hard link", e))?;
+        // As in containerd, the link's header overrides the mode and owner of the file.
+        let stat = fs::statat(parent, name, AtFlags::SYMLINK_NOFOLLOW).map_err(|e| explain(path, "look at", e))?;
+        let (mode, (uid, gid)) = (entry.header().mode().map_err(broken)?, owner(entry)?);
+        let differs = (stat.st_mode & 0o7777, stat.st_uid, stat.st_gid) != (mode & 0o7777, uid.as_raw(), gid.as_raw());
+        if differs && FileType::from_raw_mode(stat.st_mode).is_file() {
+            let file = fs::openat(parent, name, OFlags::NOFOLLOW | OFlags::CLOEXEC, Mode::empty()).map_err(|e| explain(path, "open", e))?;
+            self.attributes(entry, &file, path)?;
+        }
+        Ok(())
     }
 
     /// Removes an earlier entry of the same name, with all that is in it.
@@ -356,7 +381,7 @@ impl Unpacker {
     }
 
     /// Owner, then mode (changing the owner clears set-user-id), then extended attributes (they too are cleared).
-    fn attributes<R: Read>(&self, entry: &mut tar::Entry<'_, R>, fd: &impl AsFd, path: &Path) -> Result<(), Error> {
+    fn attributes<R: Read>(&self, entry: &tar::Entry<'_, R>, fd: &impl AsFd, path: &Path) -> Result<(), Error> {
         let mode = entry.header().mode().map_err(broken)? & 0o7777;
         if self.purpose == Purpose::Plain {
             return fs::fchmod(fd, Mode::from_raw_mode(mode & 0o700 | 0o600)).map_err(|e| explain(path, "set the mode of", e));
@@ -366,15 +391,12 @@ impl Unpacker {
             fine_without_owner(fs::fchown(fd, Some(uid), Some(gid))).map_err(|e| explain(path, "set the owner of", e))?;
         }
         fs::fchmod(fd, Mode::from_raw_mode(mode)).map_err(|e| explain(path, "set the mode of", e))?;
-        let Some(extensions) = entry.pax_extensions().map_err(broken)? else { return Ok(()) };
-        // A value with a line end in it cannot be read: the file works without it, as where attributes cannot be set.
-        for extension in extensions.filter_map(Result::ok) {
-            let Some(attribute) = extension.key_bytes().strip_prefix(b"SCHILY.xattr.") else { continue };
+        for (attribute, value) in self.pax.with_prefix("SCHILY.xattr.") {
+            let is_acl = attribute.starts_with(b"system.posix_acl_");
             // Others (trusted.overlay.redirect, security.selinux …) would speak to the kernel of this machine, not to the container.
-            if attribute != b"security.capability" && !is_for_programs(attribute) {
+            if attribute != b"security.capability" && !is_acl && !is_for_programs(attribute) {
                 continue;
             }
-            let value = extension.value_bytes();
             if value.len() > MAX_XATTR_BYTES {
                 return Err(Error::Invalid(format!(
                     "the archive's entry {path:?} has an attribute of {} bytes; it is refused",
@@ -385,6 +407,8 @@ impl Unpacker {
                 Ok(()) => {}
                 // A file system without attributes, or no privilege for file capabilities: the file works without them.
                 Err(Errno::NOTSUP | Errno::PERM) => tracing::debug!(path = %path.display(), "an extended attribute could not be set"),
+                // The ACL names a user that this user namespace does not map.
+                Err(Errno::INVAL) if is_acl => tracing::debug!(path = %path.display(), "an ACL could not be set"),
                 Err(e) => return Err(explain(path, "set an attribute of", e)),
             }
         }
@@ -409,6 +433,10 @@ impl Unpacker {
     }
 }
 
+fn is_device_zero(header: &tar::Header) -> bool {
+    matches!((header.device_major(), header.device_minor()), (Ok(Some(0)), Ok(Some(0))))
+}
+
 fn timestamps(seconds: u64) -> Timestamps {
     let time = Timespec { tv_sec: i64::try_from(seconds).unwrap_or(0), tv_nsec: 0 };
     Timestamps { last_access: time, last_modification: time }
@@ -418,7 +446,8 @@ fn owner<R: Read>(entry: &tar::Entry<'_, R>) -> Result<(Uid, Gid), Error> {
     let narrow = |id: u64| {
         u32::try_from(id)
             .ok()
-            .filter(|id| *id != u32::MAX)
+            // To chown, -1 means "unchanged", which leaves the file with root.
+            .map(|id| if id == u32::MAX { 0 } else { id })
             .ok_or_else(|| Error::Invalid(format!("the archive has the impossible owner {id}")))
     };
     let uid = narrow(entry.header().uid().map_err(broken)?)?;
@@ -426,9 +455,12 @@ fn owner<R: Read>(entry: &tar::Entry<'_, R>) -> Result<(Uid, Gid), Error> {
     Ok((Uid::from_raw(uid), Gid::from_raw(gid)))
 }
 
-fn link_name<R: Read>(entry: &tar::Entry<'_, R>, path: &Path) -> Result<OsString, Error> {
-    let name =
-        entry.link_name_bytes().ok_or_else(|| Error::Invalid(format!("the archive's link {path:?} has no target; it is refused")))?;
+fn link_name<R: Read>(entry: &tar::Entry<'_, R>, pax: &PaxRecords, path: &Path) -> Result<OsString, Error> {
+    let name = pax
+        .get("linkpath")
+        .map(std::borrow::Cow::Borrowed)
+        .or_else(|| entry.link_name_bytes())
+        .ok_or_else(|| Error::Invalid(format!("the archive's link {path:?} has no target; it is refused")))?;
     if name.is_empty() || name.contains(&0) || name.len() > crate::limits::MAX_PATH_BYTES {
         return Err(Error::Invalid(format!("the archive's link {path:?} has an impossible target; it is refused")));
     }

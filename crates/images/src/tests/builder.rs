@@ -13,11 +13,13 @@ pub struct Entry {
     pub link: String,
     pub mode: u32,
     pub uid: u64,
+    /// The major number of a device.
+    pub major: u32,
     pub xattrs: Vec<(String, Vec<u8>)>,
 }
 
 fn entry(path: &str, kind: EntryType, mode: u32) -> Entry {
-    Entry { path: path.into(), kind, data: vec![], link: String::new(), mode, uid: 0, xattrs: vec![] }
+    Entry { path: path.into(), kind, data: vec![], link: String::new(), mode, uid: 0, major: 1, xattrs: vec![] }
 }
 
 pub fn file(path: &str, data: &str) -> Entry {
@@ -53,6 +55,8 @@ pub fn layer(entries: &[Entry]) -> Vec<u8> {
         header.set_mode(entry.mode);
         header.set_uid(entry.uid);
         header.set_gid(entry.uid);
+        header.set_device_major(entry.major).unwrap();
+        header.set_device_minor(0).unwrap();
         header.set_mtime(1_000_000_000);
         header.set_size(entry.data.len() as u64);
         header.set_cksum();

@@ -4,9 +4,9 @@ use super::{
     builder::*,
     registry::{BASIC, push, start_with},
 };
-use crate::{Error, ImageStore, credentials::Keyring};
+use crate::{Error, ImageStore, credentials::Keyring, registries::RegistryConfig};
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeSet,
     io::{BufRead, BufReader, Write},
     net::{TcpListener, TcpStream},
     path::Path,
@@ -54,8 +54,9 @@ async fn credentials_open_a_registry() {
     assert_eq!(store.get(image.exact_name()).await.unwrap().unwrap().id, image.id);
 
     // The same registry as the mirror of one that does not answer.
-    let mirrors = BTreeMap::from([("127.0.0.1:1".to_owned(), vec!["127.0.0.1:2".to_owned(), registry.address.clone()])]);
-    let store = ImageStore::open(&work.path().join("mirrored")).unwrap().with_mirrors(mirrors);
+    let mirrors = ["127.0.0.1:2", &registry.address].map(|host| format!("127.0.0.1:1={host}").parse().unwrap()).to_vec();
+    let store =
+        ImageStore::open(&work.path().join("mirrored")).unwrap().with_registries(RegistryConfig { mirrors, ..RegistryConfig::default() });
     let image = store.pull_with("127.0.0.1:1/team/app:1", keyring(&registry.address, &good)).await.unwrap();
     assert_eq!(image.references, ["127.0.0.1:1/team/app:1"]);
 }

@@ -7,40 +7,43 @@ use super::{
 };
 use crate::{Error, ImageStore, credentials::Keyring};
 use std::{
-    io::{BufRead, BufReader, Write},
+    io::{BufRead, BufReader, Read, Write},
     net::{TcpListener, TcpStream},
     path::Path,
     sync::{Arc, Mutex},
 };
 
-const ROBOT: &str = r#"{"username": "robot", "password": "secret"}"#;
+pub(super) const ROBOT: &str = r#"{"username": "robot", "password": "secret"}"#;
 
-/// `answer` gets the path with its query, and the header `Authorization`. Out: the address.
-fn serve(mut answer: impl FnMut(&str, Option<&str>, &mut TcpStream) + Send + 'static) -> String {
+/// `answer` gets the path with its query (then a space and the body, if any), and the header `Authorization`. Out: the address.
+pub(super) fn serve(mut answer: impl FnMut(&str, Option<&str>, &mut TcpStream) + Send + 'static) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap().to_string();
     std::thread::spawn(move || {
         for mut stream in listener.incoming().map_while(Result::ok) {
-            let head: Vec<String> = BufReader::new(&stream).lines().map_while(Result::ok).take_while(|line| !line.is_empty()).collect();
+            let mut reader = BufReader::new(&stream);
+            let head: Vec<String> = reader.by_ref().lines().map_while(Result::ok).take_while(|line| !line.is_empty()).collect();
             let Some(path) = head.first().and_then(|line| line.split(' ').nth(1)) else { continue };
-            answer(path, head.iter().find_map(|line| line.strip_prefix("authorization: ")), &mut stream);
+            let length = head.iter().find_map(|line| line.strip_prefix("content-length: ")?.parse().ok()).unwrap_or(0);
+            let body = std::io::read_to_string(reader.take(length)).unwrap();
+            answer(format!("{path} {body}").trim_end(), head.iter().find_map(|line| line.strip_prefix("authorization: ")), &mut stream);
         }
     });
     address
 }
 
 /// `head`: the status, and perhaps headers on further lines.
-fn reply(stream: &mut TcpStream, head: &str, body: &[u8]) {
+pub(super) fn reply(stream: &mut TcpStream, head: &str, body: &[u8]) {
     let _ = write!(stream, "HTTP/1.1 {head}\r\nContent-Length: {}\r\nConnection: close\r\n\r\n", body.len());
     let _ = stream.write_all(body);
 }
 
 /// `name`: anything that ends with a digest.
-fn blob(layout: &Path, name: &str) -> Vec<u8> {
+pub(super) fn blob(layout: &Path, name: &str) -> Vec<u8> {
     std::fs::read(layout.join("blobs/sha256").join(name.rsplit(':').next().unwrap())).unwrap()
 }
 
-fn challenge(tokens: &str) -> String {
+pub(super) fn challenge(tokens: &str) -> String {
     format!("401 Unauthorized\r\nWWW-Authenticate: Bearer realm=\"http://{tokens}/token\"")
 }
 

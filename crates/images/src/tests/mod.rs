@@ -2,8 +2,10 @@
 #![allow(clippy::unwrap_used)]
 
 mod builder;
+mod endpoints;
 mod faults;
 mod import;
+mod layouts;
 mod logins;
 mod registry;
 mod unpacking;

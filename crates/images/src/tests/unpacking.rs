@@ -59,7 +59,7 @@ fn files_links_modes_and_attributes() {
             directory("./"),
             symlink("bin", "usr/bin"),
             setuid,
-            hard_link("usr/bin/sudo", "usr/bin/su"),
+            Entry { mode: 0o4755, uid: 7, ..hard_link("usr/bin/sudo", "usr/bin/su") },
             file("bin/through-link", "y"),
             symlink("absolute", "/etc/passwd"),
             sticky,
@@ -124,9 +124,7 @@ fn whiteouts_become_what_overlayfs_reads() {
 fn hostile_layers_are_refused_and_touch_nothing_outside() {
     let many: Vec<Entry> = (0..20).map(|n| file(&format!("f{n}"), "")).collect();
     let cases: Vec<(&str, Vec<Entry>, &str)> = vec![
-        ("dot dot", vec![file("../evil", "x")], "'..'"),
-        ("dot dot inside", vec![file("a/../../evil", "x")], "'..'"),
-        ("hard link with dot dot", vec![hard_link("h", "../secret")], "leaves the root"),
+        ("hard link with dot dot", vec![hard_link("h", "../secret")], "not in the same layer"),
         ("absolute hard link", vec![hard_link("h", "/etc/passwd")], "not in the same layer"),
         ("hard link through a link", vec![symlink("l", "../.."), hard_link("h", "l/secret")], "not in the same layer"),
         ("hard link to nothing", vec![hard_link("h", "nothing")], "not in the same layer"),
@@ -339,4 +337,52 @@ fn what_go_reads_is_read() {
     assert_eq!(unpacked(&[&blank.as_bytes()[..], &whole].concat()).as_deref(), Some("text"), "a size without content");
     assert_eq!(unpacked(&whole[..516]).as_deref(), Some("text"), "no padding");
     assert_eq!(unpacked(&whole[..515]), None, "a byte is missing");
+}
+
+#[test]
+fn unusual_entries_are_unpacked_as_by_containerd() {
+    let (outer, result) = unpack_here(
+        &[
+            file("../above", "1"),
+            file("d/../../../higher", "2"),
+            file("old-style/", ""),
+            Entry { uid: u32::MAX.into(), ..file("old-style/program", "3") },
+            Entry { mode: 0o755, ..hard_link("link", "old-style/program") },
+            Entry { major: 0, ..device("deleted") },
+        ],
+        UnpackLimits::default(),
+    );
+    result.unwrap();
+    let root = outer.path().join("a/fs");
+    assert!(root.join("above").is_file() && root.join("higher").is_file() && whiteout(&root.join("deleted")));
+    assert!(!outer.path().join("a/above").exists() && !outer.path().join("higher").exists());
+    assert_eq!(root.join("old-style/program").metadata().unwrap().mode() & 0o777, 0o755);
+}
+
+#[test]
+fn pax_archives_of_gnu_tar_keep_holes_acls_and_newlines() {
+    use std::os::unix::fs::FileExt;
+    let source = tempfile::tempdir().unwrap();
+    let name = format!("{}\nx", "long".repeat(30));
+    let original = std::fs::File::create(source.path().join(&name)).unwrap();
+    original.write_all_at(b"hello", 1 << 20).unwrap();
+    // Grants read access to UID 10, which is a newline.
+    let acl = hex::decode("0200000001000600ffffffff020004000a00000004000000ffffffff10000400ffffffff20000000ffffffff").unwrap();
+    let attributes = [("user.binary", &b"1\n\n2"[..]), ("system.posix_acl_access", &acl)];
+    for (attribute, value) in attributes {
+        rustix::fs::fsetxattr(&original, attribute, value, rustix::fs::XattrFlags::empty()).unwrap();
+    }
+    for version in ["0.0", "0.1", "1.0"] {
+        let arguments = ["-cS", "--format=pax", "--xattrs", "--xattrs-include=*", "--sparse-version", version, "."];
+        let archive = std::process::Command::new("tar").args(arguments).current_dir(&source).output().unwrap().stdout;
+        let target = tempfile::tempdir().unwrap();
+        assert_eq!(unpack(&archive[..], target.path(), Purpose::Layer, &[], UnpackLimits::default()).unwrap().digest, digest(&archive));
+        let path = target.path().join(&name);
+        assert_eq!(&std::fs::read(&path).unwrap()[1 << 20..], b"hello", "{version}");
+        for (attribute, expected) in attributes {
+            let mut value = [0; 64];
+            let length = rustix::fs::getxattr(&path, attribute, &mut value[..]).unwrap();
+            assert_eq!(&value[..length], expected, "{version} {attribute}");
+        }
+    }
 }

@@ -47,9 +47,10 @@ impl Images {
             }
             Images::Runtime(runtime) => {
                 let parsed = Reference::parse(reference)?;
-                let credentials = keyring.with_machine().candidates(&parsed.registry, &parsed.repository);
-                let pulled = runtime.pull_image(&parsed.to_string(), &credentials).await;
-                pulled.map(image).map_err(|error| Error::Pull { reference: parsed.to_string(), message: error.to_string() })
+                let credentials = keyring.resolve(&parsed.registry, &parsed.repository).await;
+                let warning = credentials.warning.map(|warning| format!("; {warning}")).unwrap_or_default();
+                let pulled = runtime.pull_image(&parsed.to_string(), &credentials.logins).await;
+                pulled.map(image).map_err(|error| Error::Pull { reference: parsed.to_string(), message: format!("{error}{warning}") })
             }
         }
     }

@@ -95,9 +95,11 @@ impl RuntimeImages for CriRuntime {
     }
 
     async fn pull_image(&self, reference: &str, credentials: &[(String, String)]) -> Result<RuntimeImage, Error> {
-        let tries = credentials
-            .iter()
-            .map(|(username, password)| Some(wire::AuthConfig { username: username.clone(), password: password.clone() }));
+        // An empty user marks an OAuth 2 refresh token.
+        let tries = credentials.iter().cloned().map(|(username, secret)| match username.is_empty() {
+            true => Some(wire::AuthConfig { identity_token: secret, ..Default::default() }),
+            false => Some(wire::AuthConfig { username, password: secret, ..Default::default() }),
+        });
         let mut refused = None;
         for auth in tries.chain([None]) {
             let request = wire::PullImageRequest { image: named(reference), auth };

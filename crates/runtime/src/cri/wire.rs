@@ -548,6 +548,8 @@ pub struct AuthConfig {
     pub username: String,
     #[prost(string, tag = "2")]
     pub password: String,
+    #[prost(string, tag = "5")]
+    pub identity_token: String,
 }
 
 #[derive(Clone, PartialEq, Message)]
