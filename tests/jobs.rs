@@ -40,6 +40,7 @@ const CHECKS: &[(&str, Check)] = &[
     ("success policy", success_policy),
     ("failure policy", failure_policy),
     ("ttl after finished", ttl_after_finished),
+    ("ttl zero leaves time for kubectl wait", ttl_zero_stays_visible),
     ("a backoff curve of its own", own_backoff_curve),
     ("the api server from inside", api_from_inside),
     ("names of a pod", names_of_a_pod),
@@ -112,6 +113,19 @@ fn ttl_after_finished(k: &Kubectl) {
     k.apply(&job("zero", "  backoffLimit: 0\n  ttlSecondsAfterFinished: 0\n", "Never", "exit 3"));
     deleted(k, "zero");
     assert_eq!(pods(k, "zero").len(), 0);
+}
+
+fn ttl_zero_stays_visible(k: &Kubectl) {
+    let manifest = job("brief", "  ttlSecondsAfterFinished: 0\n", "Never", "true");
+    #[allow(clippy::disallowed_methods)] // The guarantee is about real time.
+    let before_creation = std::time::Instant::now();
+    let guarantee_has_expired = || before_creation.elapsed().as_secs() >= 2;
+    assert!(k.with_manifest(&["create", "-f", "-"], &manifest).status.success());
+    let wait = k.output(&["wait", "--for=condition=Complete", "--timeout=60s", "job/brief"]);
+    // On an overloaded host, kubectl may need more than two seconds to start.
+    assert!(wait.status.success() || guarantee_has_expired(), "{}", text(&wait));
+    deleted(k, "brief");
+    assert!(guarantee_has_expired(), "deleted after {:?}", before_creation.elapsed());
 }
 
 fn own_backoff_curve(k: &Kubectl) {

@@ -7,6 +7,10 @@ use crate::job::conditions::{self, COMPLETE, FAILED};
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::batch::v1::Job;
 
+/// No TTL deletes a Job sooner after its `creationTimestamp`, so that `kubectl wait` can find it.
+/// This guarantees two seconds, because the timestamp is rounded down to a whole second.
+pub const MINIMUM_JOB_AGE: SignedDuration = SignedDuration::from_secs(3);
+
 /// What to do about one Job.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Decision {
@@ -26,6 +30,9 @@ pub fn decide(job: &Job, now: Timestamp) -> Decision {
     let Some(terminal) = terminal.filter(|_| job.metadata.deletion_timestamp.is_none()) else { return Decision::Keep };
     let Some(finished) = &terminal.last_transition_time else { return Decision::Undated };
     let expiry = finished.0.saturating_add(SignedDuration::from_secs(i64::from(ttl.max(0)))).unwrap_or(Timestamp::MAX);
+    // A creation after the end means that a clock was set back, which must not keep the Job for long.
+    let created = job.metadata.creation_timestamp.as_ref().map_or(Timestamp::MIN, |created| created.0.min(finished.0));
+    let expiry = expiry.max(created.saturating_add(MINIMUM_JOB_AGE).unwrap_or(Timestamp::MAX));
     if expiry > now { Decision::LookAgain(expiry) } else { Decision::Delete { since: expiry } }
 }
 
@@ -81,6 +88,17 @@ mod tests {
         for (ttl, type_, value, time, now, decision) in rows {
             let job = job(ttl, vec![condition(type_, value, time)]);
             assert_eq!(decide(&job, at(now)), decision, "{ttl:?} {type_}={value} at {time:?}, now {now}");
+        }
+    }
+
+    #[test]
+    fn a_job_stays_for_two_seconds_after_its_creation() {
+        // Created between 1000.0 and 1000.999: (TTL, finished, deleted)
+        for (ttl, finished, deleted) in [(0, 1000, 1003), (1, 1000, 1003), (0, 1002, 1003), (0, 1004, 1004), (5, 1000, 1005), (0, 10, 13)] {
+            let mut job = job(Some(ttl), vec![condition("Complete", "True", Some(finished))]);
+            job.metadata.creation_timestamp = Some(Time(at(1000)));
+            assert_eq!(decide(&job, at(deleted - 1)), Decision::LookAgain(at(deleted)), "{ttl} {finished}");
+            assert_eq!(decide(&job, at(deleted)), Decision::Delete { since: at(deleted) }, "{ttl} {finished}");
         }
     }
 

@@ -162,8 +162,8 @@ async fn an_expired_job_goes_in_the_foreground_with_its_pods() {
 }
 
 #[tokio::test]
-async fn zero_means_at_once() {
-    let world = world(0).await;
+async fn zero_means_as_soon_as_the_job_is_old_enough() {
+    let world = world(3).await;
     world.create("zero", json!(0)).await;
     world.finish("zero").await;
     world.gone(&world.jobs, "zero").await;

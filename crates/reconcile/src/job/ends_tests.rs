@@ -266,3 +266,21 @@ fn a_suspension_gives_an_index_no_tries_back() {
     fail(&mut world);
     assert_eq!(world.conditions().last().map(String::as_str), Some("Failed/FailedIndexes"), "{:?}", world.status());
 }
+
+/// The Pod failed while it belonged to the Job, so the delayed sync is right to count it (4.12).
+#[test]
+fn a_failed_pod_that_is_orphaned_during_a_sync_counts_once() {
+    let mut world = World::job(|spec| spec.backoff_limit = Some(0));
+    world.settle();
+    let uid = world.active().remove(0);
+    world.end(&uid, 1);
+    world.delete(&uid);
+    world.observe_all();
+    let delayed = world.plan();
+    let mut pod = world.pods[&uid].clone();
+    (pod.metadata.owner_references, pod.metadata.finalizers) = (None, None);
+    world.put(&uid, pod);
+    assert!(world.pods.is_empty() && world.apply(&delayed, usize::MAX));
+    world.settle();
+    assert_eq!((world.numbers(), world.conditions()[1].as_str()), ((0, 1, 0, 0), "Failed/BackoffLimitExceeded"));
+}

@@ -71,7 +71,9 @@ impl Audit {
         let ttl = after["spec"]["ttlSecondsAfterFinished"].as_i64();
         let ended = condition(after, "Complete").or_else(|| condition(after, "Failed")).map(|ended| text(&ended["lastTransitionTime"]));
         let time = |text: &str| text.parse::<Timestamp>().map(Timestamp::as_second).ok();
-        let due = ended.and_then(time).zip(ttl).map(|(ended, ttl)| ended + ttl);
+        // Two seconds after the creation, whose timestamp is rounded down (spec/jobs.md 6).
+        let visible_until = |ended: i64| time(text(&after["metadata"]["creationTimestamp"])).map_or(0, |created| created.min(ended) + 3);
+        let due = ended.and_then(time).zip(ttl).map(|(ended, ttl)| (ended + ttl).max(visible_until(ended)));
         match (due, time(text(&after["metadata"]["deletionTimestamp"]))) {
             (Some(due), Some(deleted)) if deleted >= due => Ok(()),
             _ => broken("a Job is deleted only by its user or its TTL", format!("Job {name}: due at {due:?}")),
@@ -98,7 +100,7 @@ impl Audit {
                         format!("Job {name}: Pod {uid} is noted as {list}, and was noted before (succeeded: {as_succeeded})"),
                     );
                 }
-                let Some(pod) = self.pods.get(uid).filter(|pod| pod.job.as_deref() == Some(job)) else {
+                let Some(pod) = self.pods.get_mut(uid).filter(|pod| pod.job.as_deref() == Some(job)) else {
                     return broken("only own Pods are counted", format!("Job {name}: {uid} in {list}"));
                 };
                 let fits = match pod.phase.as_str() {
@@ -114,6 +116,7 @@ impl Audit {
                         format!("Job {name}: Pod {} ({}) is noted as {list}", pod.name, pod.phase),
                     );
                 }
+                pod.mark_noted(job, succeeded);
             }
             let mut left = 0;
             for uid in old.difference(&new) {

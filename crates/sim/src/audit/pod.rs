@@ -19,6 +19,9 @@ pub enum Counts {
     Failed,
     /// Either is right: its Job was going away, or had enough already.
     Perhaps,
+    /// Taken from its Job before it was noted. It counts only if a sync that still saw it as the
+    /// Job's Pod notes it afterwards (spec/jobs.md 4.12).
+    IfNotedLater,
     No,
 }
 
@@ -36,6 +39,15 @@ pub struct PodRecord {
     pub present: bool,
     /// For each Job that freed it: an orphan may be adopted by another one.
     pub counts: Vec<(String, Counts)>,
+}
+
+impl PodRecord {
+    /// Resolves [`Counts::IfNotedLater`] when `job` notes this Pod.
+    pub(super) fn mark_noted(&mut self, job: &str, succeeded: bool) {
+        if let Some((_, counts @ Counts::IfNotedLater)) = self.counts.iter_mut().rfind(|(by, _)| by == job) {
+            *counts = if succeeded { Counts::Succeeded } else { Counts::Failed };
+        }
+    }
 }
 
 impl Audit {
@@ -107,7 +119,7 @@ impl Audit {
         let noted = record.and_then(|record| record.noted.get(uid));
         if released || !selects(job, pod) {
             // Let go, which may be the same write as the last of its deletion. What was noted before may count.
-            return Ok(noted.map(|_| (job_uid.to_owned(), Counts::Perhaps)));
+            return Ok(Some((job_uid.to_owned(), if noted.is_some() { Counts::Perhaps } else { Counts::IfNotedLater })));
         }
         let as_failed = noted == Some(&false);
         if finished(job) {
@@ -142,7 +154,7 @@ impl Audit {
         };
         // Somebody has taken its owner away, and no Job adopts a Pod that is being deleted (4.12).
         let is_nobodys = owner(pod).is_none() && deleting(pod);
-        match counts.or(is_nobodys.then_some(Counts::No)) {
+        match counts.or(is_nobodys.then_some(Counts::IfNotedLater)) {
             Some(counts) => Ok(Some((job_uid.to_owned(), counts))),
             None => {
                 let name = text(&pod["metadata"]["name"]);

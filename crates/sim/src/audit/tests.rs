@@ -196,6 +196,35 @@ fn a_noted_pod_counts_once_whoever_has_it() {
     }
 }
 
+/// A status write that is already on its way may note a Pod that a user has since taken from the Job.
+#[test]
+fn a_pod_taken_from_its_job_counts_exactly_if_it_is_noted_later() {
+    for (phase, list) in [("Failed", "failed"), ("Succeeded", "succeeded")] {
+        let ownerless = |tracked| {
+            let mut pod = pod(phase, tracked, true);
+            pod["metadata"]["ownerReferences"] = json!([]);
+            Some(pod)
+        };
+        let (orphaned, released) = ([ownerless(true), None], [ownerless(false), None]);
+        for (changes, is_noted) in [(&orphaned, true), (&orphaned, false), (&released, true), (&released, false)] {
+            let mut history = History::default();
+            history.write(JOB, Some(job(json!({})))).unwrap();
+            history.write(POD, Some(pod(phase, true, true))).unwrap();
+            changes.iter().for_each(|change| history.write(POD, change.clone()).unwrap());
+            if is_noted {
+                history.write(JOB, Some(job(json!({"uncountedTerminatedPods": {list: ["pod"]}})))).unwrap();
+            }
+            let end = json!({list: i64::from(is_noted), "conditions": conditions(&["FailureTarget", "Failed"])});
+            history.write(JOB, Some(job(end))).unwrap();
+            assert_eq!(history.audit.settle(&[], &[]), Ok(()), "{phase}, noted: {is_noted}");
+            let record = history.audit.jobs.get_mut("job").unwrap();
+            let counter = if list == "failed" { &mut record.failed } else { &mut record.succeeded };
+            *counter = i64::from(!is_noted);
+            assert_eq!(history.audit.settle(&[], &[]).unwrap_err().law, "counters are the truth", "{phase}, noted: {is_noted}");
+        }
+    }
+}
+
 const CRON_JOB: &str = "/batch/cronjobs/default/c";
 
 fn indexed(completions: u64, status: Value) -> (&'static str, Option<Value>) {
@@ -270,6 +299,7 @@ fn histories_of_schedules_and_managers() {
     const TWO: &str = "/batch/jobs/default/c-2";
     let deleted = |ttl: Option<i64>, at: &str| {
         let mut job = job(json!({}));
+        job["metadata"]["creationTimestamp"] = json!("2026-01-01T00:00:00Z");
         job["metadata"]["deletionTimestamp"] = json!(at);
         job["spec"]["ttlSecondsAfterFinished"] = json!(ttl);
         job["spec"]["completions"] = json!(0);
@@ -291,6 +321,8 @@ fn histories_of_schedules_and_managers() {
         (vec![cron_job("Allow", "b"), cron_job("Allow", "a")], Some("the last planned time never goes back")),
         (vec![deleted(Some(10), "2026-01-01T00:00:10Z")], None),
         (vec![deleted(Some(10), "2026-01-01T00:00:09Z")], Some("a Job is deleted only by its user or its TTL")),
+        (vec![deleted(Some(0), "2026-01-01T00:00:03Z")], None),
+        (vec![deleted(Some(0), "2026-01-01T00:00:02Z")], Some("a Job is deleted only by its user or its TTL")),
         (vec![deleted(None, "2026-01-01T00:00:10Z")], Some("a Job is deleted only by its user or its TTL")),
         (vec![foreign(json!({}))], None),
         (vec![foreign(json!({"active": 1}))], Some("Jobs of other managers are left alone")),
