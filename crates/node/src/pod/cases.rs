@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use super::attempt::AttemptState;
 use super::join::join;
-use super::observed::{Evicted, ImageFailure, Observation, Observed, Sandbox, Volumes};
+use super::observed::{Evicted, ImageFailure, Observation, Observed, Refused, Sandbox, Volumes};
 use super::outcome::backoff_seconds;
 use super::patch::status_patch;
 use super::record::Record;
@@ -470,6 +470,18 @@ fn only_pressure_on_the_node_is_a_disruption() {
         assert_eq!((got.phase.as_deref(), got.reason.as_deref(), got.message.as_deref()), (Some("Failed"), Some("Evicted"), Some("why")));
         let target = got.conditions.iter().flatten().find(|condition| condition.type_ == "DisruptionTarget");
         assert_eq!(target.and_then(|target| target.reason.as_deref()), by_pressure.then_some("TerminationByKubelet"));
+    }
+}
+
+#[test]
+fn a_rejection_because_of_node_pressure_is_a_disruption() {
+    for (reason, expected) in [("Evicted", true), ("OutOfcpu", false)] {
+        let mut known = observed(vec![]);
+        known.refused = Some(Refused { reason: reason.into(), message: "why".into() });
+        let got = status(&pod("Never", &["a"], json!({})), &known, at(5));
+        let disrupted = got.conditions.iter().flatten().any(|condition| condition.type_ == "DisruptionTarget");
+        // The Job controller recognises a rejection by this message.
+        assert_eq!((got.message.as_deref(), disrupted), (Some("Pod was rejected: why"), expected), "{reason}");
     }
 }
 

@@ -188,6 +188,11 @@ fn verdicts(pod_spec: &PodSpec, observed: &Observed, new: &PodStatus, old: &PodS
         // A Pod that was created with a node name never met a scheduler.
         verdicts.push(Verdict::holds("PodScheduled"));
     }
+    // An evicted Pod's replacement can be bound here before the Node shows the pressure.
+    if let Some(rejection) = observed.refused.as_ref().filter(|rejection| rejection.reason == "Evicted" && observed.evicted.is_none()) {
+        let (reason, message) = (Some("TerminationByKubelet"), Some(rejection.message.clone()));
+        verdicts.push(Verdict { reason, message, ..Verdict::holds("DisruptionTarget") });
+    }
     // Not for a limit of the Pod's own: a Job that ignores disruptions would try such a Pod without end.
     if let Some(evicted) = observed.evicted.as_ref().filter(|evicted| evicted.by_pressure) {
         let (reason, message) = (Some("TerminationByKubelet"), Some(evicted.message.clone()));

@@ -3,10 +3,12 @@
 //! In: the Job's spec and a Pod that passed the failed test. Out: the action of the first rule that matches. Never: counts, deletes.
 //! `FailIndex` needs a back-off limit per index; without one such a rule is skipped like any action that is not known.
 
+use super::pods;
 use k8s_openapi::api::{
     batch::v1::{JobSpec, PodFailurePolicyOnExitCodesRequirement, PodFailurePolicyOnPodConditionsPattern},
     core::v1::Pod,
 };
+use piecework_api::pod::condition;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Verdict {
@@ -37,6 +39,15 @@ pub fn verdict(spec: &JobSpec, pod: &Pod) -> Verdict {
         }
     }
     Verdict::Count
+}
+
+/// Whether the Pod was ended from outside and the policy ignores that (spec/jobs.md 4.7.1).
+///
+/// Such a Pod is replaced without back-off. Other ignored failures keep theirs: no limit applies to
+/// them, so a program that always fails, or a node that rejects every Pod, would cause a tight loop.
+pub fn is_ignored_disruption(spec: &JobSpec, pod: &Pod) -> bool {
+    let disrupted = pods::deleting(pod) || condition(pod, "DisruptionTarget").is_some_and(|target| target.status == "True");
+    disrupted && verdict(spec, pod) == Verdict::Ignore && !pods::was_rejected(pod)
 }
 
 /// Why rule number `rule` ends the Job.

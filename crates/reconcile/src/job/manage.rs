@@ -103,7 +103,7 @@ pub fn manage<'a>(situation: &Situation<'a>) -> Changes<'a> {
     };
     // An index that waits for its next try leaves its place to others: the delays are its own (4.9.2).
     let (resting, delayed_until) =
-        waiting.map(|waiting| per_index::resting(waiting, situation.settings, situation.now)).unwrap_or_default();
+        waiting.map(|waiting| per_index::resting(situation.spec, waiting, situation.settings, situation.now)).unwrap_or_default();
     let busy = indexes.active.with(ending.iter().filter_map(|member| member.index).chain(resting));
     let create = indexes.progress.pending(&busy, now);
     let cut = missing > now && create.len() == now;

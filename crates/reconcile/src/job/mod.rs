@@ -30,6 +30,8 @@ mod sync;
 pub mod template;
 
 #[cfg(test)]
+mod disruption_tests;
+#[cfg(test)]
 mod ends_tests;
 #[cfg(test)]
 mod index_audit;

@@ -20,12 +20,16 @@ use std::collections::BTreeMap;
 pub const FAILURE_COUNT: &str = "batch.kubernetes.io/job-index-failure-count";
 /// Annotation: failures of this index that the failure policy ignored; absent while there are none.
 pub const IGNORED_FAILURE_COUNT: &str = "batch.kubernetes.io/job-index-ignored-failure-count";
+/// Annotation: how many of the ignored failures were disruptions; absent while there are none.
+pub const DISRUPTION_COUNT: &str = "piecework.dev/job-index-disruption-count";
 
 /// Failures of one index before a Pod of it was made.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Failures {
     pub counted: i32,
     pub ignored: i32,
+    /// The part of `ignored` that does not lengthen the back-off delay.
+    pub disruptions: i32,
 }
 
 impl Failures {
@@ -33,16 +37,26 @@ impl Failures {
         let annotations = pod.metadata.annotations.as_ref();
         let number =
             |name: &str| annotations.and_then(|all| all.get(name)).and_then(|text| text.parse().ok()).filter(|number| *number >= 0);
-        Failures { counted: number(FAILURE_COUNT).unwrap_or(0), ignored: number(IGNORED_FAILURE_COUNT).unwrap_or(0) }
+        let [counted, ignored, disruptions] =
+            [FAILURE_COUNT, IGNORED_FAILURE_COUNT, DISRUPTION_COUNT].map(|name| number(name).unwrap_or(0));
+        Failures { counted, ignored, disruptions }
     }
 
     /// For the Pod that replaces this failed one.
     pub fn after(spec: &JobSpec, pod: &Pod) -> Self {
         let before = Failures::of(pod);
         match failure_policy::verdict(spec, pod) {
-            Verdict::Ignore => Failures { ignored: before.ignored.saturating_add(1), ..before },
+            Verdict::Ignore => Failures {
+                ignored: before.ignored.saturating_add(1),
+                disruptions: before.disruptions.saturating_add(failure_policy::is_ignored_disruption(spec, pod).into()),
+                ..before
+            },
             _ => Failures { counted: before.counted.saturating_add(1), ..before },
         }
+    }
+
+    fn without_disruptions(self) -> u32 {
+        self.total().saturating_sub(self.disruptions.unsigned_abs())
     }
 
     fn total(self) -> u32 {
@@ -75,9 +89,12 @@ pub fn waiting<'a>(progress: &Progress, uncounted: &[Member<'a>], active: &Index
 }
 
 /// The indexes whose next try is not due yet, and when the first of them is.
-pub fn resting(waiting: &BTreeMap<i32, &Pod>, settings: &Settings, now: Timestamp) -> (Vec<i32>, Option<Timestamp>) {
+pub fn resting(spec: &JobSpec, waiting: &BTreeMap<i32, &Pod>, settings: &Settings, now: Timestamp) -> (Vec<i32>, Option<Timestamp>) {
     let due = |pod: &Pod| {
-        let delay = backoff::delay(Failures::of(pod).total().saturating_add(1), settings);
+        if failure_policy::is_ignored_disruption(spec, pod) {
+            return now;
+        }
+        let delay = backoff::delay(Failures::of(pod).without_disruptions().saturating_add(1), settings);
         // By the clock of its node. Where that is ahead by more than the delay, only the Pod's creation is known; where that is too,
         // the clock here was set back.
         let ended = [pods::finish_time(pod), pods::created(pod)].into_iter().find(|at| at.duration_since(now) <= delay);
@@ -118,6 +135,9 @@ pub fn annotate(pod: &mut Pod, failures: Failures) {
     annotations.insert(FAILURE_COUNT.into(), failures.counted.to_string());
     if failures.ignored > 0 {
         annotations.insert(IGNORED_FAILURE_COUNT.into(), failures.ignored.to_string());
+    }
+    if failures.disruptions > 0 {
+        annotations.insert(DISRUPTION_COUNT.into(), failures.disruptions.to_string());
     }
 }
 
@@ -170,9 +190,13 @@ mod tests {
         };
         for (finished, due) in [(103, 113), (106, 116), (3700, 110)] {
             let pod = ended(finished);
-            assert_eq!(resting(&[(0, &pod)].into(), &Settings::default(), at(104)), (vec![0], Some(at(due))), "{finished}");
+            assert_eq!(resting(&spec(Some(1)), &[(0, &pod)].into(), &Settings::default(), at(104)), (vec![0], Some(at(due))), "{finished}");
         }
-        assert_eq!(resting(&[(0, &ended(103))].into(), &Settings::default(), at(0)), (vec![], None), "the clock here was set back");
+        assert_eq!(
+            resting(&spec(Some(1)), &[(0, &ended(103))].into(), &Settings::default(), at(0)),
+            (vec![], None),
+            "the clock here was set back"
+        );
     }
 
     #[test]

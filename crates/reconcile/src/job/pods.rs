@@ -20,6 +20,11 @@ pub fn deleting(pod: &Pod) -> bool {
     pod.metadata.deletion_timestamp.is_some()
 }
 
+/// Whether its node did not admit it. The reasons vary, but the kubelet's message has one prefix.
+pub fn was_rejected(pod: &Pod) -> bool {
+    pod.status.as_ref().and_then(|status| status.message.as_deref()).is_some_and(|message| message.starts_with("Pod was rejected"))
+}
+
 pub fn active(pod: &Pod) -> bool {
     !deleting(pod) && !has_ended(pod)
 }

@@ -61,6 +61,7 @@ impl<'a> Seen<'a> {
         let backoff = match sync.spec.backoff_limit_per_index {
             None => {
                 new_failed.retain(|pod| !sync.known.backoff.ignored.contains(ownership::uid(&pod.metadata)));
+                new_failed.retain(|pod| !failure_policy::is_ignored_disruption(sync.spec, pod));
                 BackoffRecord { ignored, ..backoff::next(&sync.known.backoff, &new_failed, &new_succeeded, sync.now) }
             }
             // The Pods' annotations are the record (4.7.4).
