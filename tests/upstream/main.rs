@@ -8,6 +8,7 @@
 mod agent;
 mod answers;
 mod changes;
+mod cron_job_controller;
 mod difference;
 #[path = "../fixture/etcd_certificates.rs"]
 mod etcd_certificates;
@@ -37,6 +38,7 @@ fn main() {
     let trials = [
         trial("the same requests get the same answers", Kubernetes::start, answers::compare),
         trial("the same changes get the same answers", Kubernetes::without_controllers, changes::compare),
+        trial("an edited schedule counts from the edit", Kubernetes::without_controllers, cron_job_controller::edit_while_stopped),
         trial("Jobs end the same with either server and either controller", Kubernetes::start, job_controller::compare),
         trial("our node agent works for upstream, in a measurement that spares clusters with nodes", Kubernetes::start, measure),
     ];

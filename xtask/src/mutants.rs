@@ -25,7 +25,7 @@ const fn rule(name: &'static str, file: &'static str, text: &'static str, broken
 }
 
 /// Section numbers are those of the specification that the code cites.
-const RULES: [Rule; 21] = [
+const RULES: [Rule; 26] = [
     rule("4.7.2 delays are 10, 20, 40 s", "job/backoff.rs", "1 << (failures - 1).min(20)", "1 << failures.min(20)"),
     rule("4.6.4 fails above the limit, not at it", "job/outcome.rs", "if failed > limit ||", "if failed >= limit ||"),
     rule("4.10 at most 500 uncounted", "job/count.rs", "UNCOUNTED_LIMIT: usize = 500", "UNCOUNTED_LIMIT: usize = 5000"),
@@ -60,6 +60,11 @@ const RULES: [Rule; 21] = [
     ),
     rule("7.3 Forbid", "cron/mod.rs", "== Some(\"Forbid\") && active()", "== Some(\"Forbidden\") && active()"),
     rule("7.4 one run for many missed", "cron/missed.rs", "planned: times.latest(first, now).unwrap_or(second)", "planned: second"),
+    rule("7.4 no run before an edit", "cron/mod.rs", "last.max(edit::changed_at(cron_job))", "last.or(edit::changed_at(cron_job))"),
+    rule("7.2 hourly schedules ignore clock changes", "cron/planned.rs", " if fields.has_fixed_hours()", ""),
+    rule("4.7.1 only ignored disruptions skip the back-off", "job/failure_policy.rs", "disrupted && verdict", "disrupted || verdict"),
+    rule("4.7.4 disruptions do not lengthen the delay", "job/per_index.rs", "saturating_sub(self.disr", "saturating_add(self.disr"),
+    rule("6 a Job is visible for two seconds", "ttl.rs", "from_secs(3)", "from_secs(2)"),
     rule("6 TTL", "ttl.rs", "if expiry > now {", "if expiry >= now {"),
     rule("9.7 the protection against mass failure", "node.rs", "outage: lost == seen.len()", "outage: false"),
 ];

@@ -242,11 +242,13 @@ fn admit(state: &State, write: &Write<'_>, old: &Value, mut new: Value) -> Outco
         Part::Main => {
             defaults::apply_again(kind, &mut new, old);
             let warnings = strategy::prepare_update(kind, &mut new, old);
+            strategy::record_schedule_change(kind, &mut new, old, state.now());
             (warnings, validation::update(kind, &new, old))
         }
         Part::Status => {
             strategy::prepare_status_update(kind, &mut new, old);
             strategy::date_phase(kind, &mut new, old, state.now());
+            strategy::record_schedule_change(kind, &mut new, old, state.now());
             defaults::apply_again(kind, &mut new, old);
             (Vec::new(), validation::status_update(kind, &new, old))
         }

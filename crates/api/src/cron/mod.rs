@@ -3,6 +3,7 @@
 //! In: text. Out: which wall-clock minutes match, or how many seconds lie between runs; a time zone of the bundled database.
 //! Never: a planned time (that is `piecework-reconcile`), the machine's own zone or zone files.
 
+pub mod annotations;
 mod field;
 mod zone;
 
@@ -45,6 +46,11 @@ pub struct Fields {
 }
 
 impl Fields {
+    /// Whether the hour field excludes at least one hour of the day.
+    pub fn has_fixed_hours(&self) -> bool {
+        (0..24).any(|hour| self.hours >> hour & 1 == 0)
+    }
+
     /// `day` 1-31, `weekday` 0-6 from Sunday.
     pub fn day_matches(&self, day: u32, weekday: u32) -> bool {
         let by_month = self.days_of_month >> day & 1 == 1;

@@ -14,7 +14,14 @@ mod port_warnings;
 mod service;
 pub mod warnings;
 
-use crate::{admission::quota::WRITTEN_OFF, defaults, kinds::Kind, meta, quality_of_service::QualityOfService};
+use crate::{
+    admission::quota::WRITTEN_OFF,
+    cron::annotations::{DAYLIGHT_SAVING, DaylightSaving, SCHEDULE_CHANGED_AT},
+    defaults,
+    kinds::Kind,
+    meta,
+    quality_of_service::QualityOfService,
+};
 use jiff::Timestamp;
 use piecework_json::{Map, Text, Value, json};
 use std::collections::BTreeSet;
@@ -62,6 +69,7 @@ pub fn prepare_create(kind: &Kind, object: &mut Value, now: Timestamp) -> Vec<St
         }
         "CronJob" => {
             object["status"] = json!({});
+            set_annotation(object, SCHEDULE_CHANGED_AT, None);
             warnings::cron_job(object)
         }
         "Pod" => {
@@ -191,6 +199,20 @@ pub fn prepare_status_update(kind: &Kind, new: &mut Value, old: &Value) {
             }
         }
     }
+}
+
+/// Records when a CronJob's schedule, time zone or daylight saving policy changes (spec/jobs.md 7.4).
+///
+/// The time is stored with the edit itself, so it is exact even if no controller is running. Any
+/// other update keeps the stored value, whatever the client sends.
+pub fn record_schedule_change(kind: &Kind, new: &mut Value, old: &Value, now: Timestamp) {
+    if kind.kind != "CronJob" {
+        return;
+    }
+    let policy = |object: &Value| DaylightSaving::parse(object["metadata"]["annotations"][DAYLIGHT_SAVING].as_str());
+    let changed = ["schedule", "timeZone"].into_iter().any(|field| new["spec"][field] != old["spec"][field]) || policy(new) != policy(old);
+    let changed_at = if changed { Some(json!(time(now))) } else { old["metadata"]["annotations"].get(SCHEDULE_CHANGED_AT).cloned() };
+    set_annotation(new, SCHEDULE_CHANGED_AT, changed_at);
 }
 
 /// When a PersistentVolume came into its phase; its writer may say so himself.
@@ -330,11 +352,15 @@ fn keep_system_metadata(kind: &Kind, new: &mut Value, old: &Value) {
 
 /// Belongs to `status.used`: without it, what these Pods used would be given back twice.
 fn keep_written_off(new: &mut Value, old: &Value) {
-    let noted = old["metadata"]["annotations"].get(WRITTEN_OFF).cloned();
-    if noted.is_some() || !new["metadata"]["annotations"][WRITTEN_OFF].is_null() {
-        replace(labels_map(metadata_map(new), "annotations"), WRITTEN_OFF, noted);
-        if new["metadata"]["annotations"].as_object().is_some_and(|left| left.is_empty()) {
-            metadata_map(new).remove("annotations");
+    set_annotation(new, WRITTEN_OFF, old["metadata"]["annotations"].get(WRITTEN_OFF).cloned());
+}
+
+/// Sets or removes an annotation without leaving an empty map behind.
+fn set_annotation(object: &mut Value, name: &str, value: Option<Value>) {
+    if value.is_some() || !object["metadata"]["annotations"][name].is_null() {
+        replace(labels_map(metadata_map(object), "annotations"), name, value);
+        if object["metadata"]["annotations"].as_object().is_some_and(|left| left.is_empty()) {
+            metadata_map(object).remove("annotations");
         }
     }
 }

@@ -6,7 +6,14 @@ use super::{
     job,
     read::{non_negative, one_of, present, text},
 };
-use crate::{cron, meta, status::FieldError};
+use crate::{
+    cron::{
+        self,
+        annotations::{DAYLIGHT_SAVING, DaylightSaving},
+    },
+    meta, names,
+    status::FieldError,
+};
 use piecework_json::Value;
 
 /// Longest name, in bytes: the names of its Jobs are up to 11 longer and become labels.
@@ -32,7 +39,37 @@ pub fn spec(cron_job: &Value, old: Option<&Value>, errors: &mut Vec<FieldError>)
     let name = meta::name(cron_job);
     if old.is_none() && name.len() > NAME_BYTES {
         errors.push(FieldError::invalid("metadata.name", name, format!("must be no more than {NAME_BYTES} characters")));
+    } else if old.is_none_or(|old| invalid_hostname(old).is_none())
+        && let Some(hostname) = invalid_hostname(cron_job)
+    {
+        let detail = format!(
+            "the Pods of its Indexed Jobs would have hostnames like {hostname}, which is not a DNS label (at most 63 characters, no dots): \
+             change the name or lower spec.jobTemplate.spec.completions"
+        );
+        errors.push(FieldError::invalid("metadata.name", name, detail));
     }
+    daylight_saving(cron_job, errors);
+}
+
+/// Validates the daylight saving annotation (spec/jobs.md 7.2).
+pub fn daylight_saving(cron_job: &Value, errors: &mut Vec<FieldError>) {
+    if let Some(value) = cron_job["metadata"]["annotations"][DAYLIGHT_SAVING].as_str()
+        && DaylightSaving::parse(Some(value)).is_none()
+    {
+        errors.push(FieldError::not_supported(format!("metadata.annotations[{DAYLIGHT_SAVING}]"), value, &DaylightSaving::VALUES));
+    }
+}
+
+/// Returns an example Pod hostname if every Job of the CronJob would be rejected because of it.
+fn invalid_hostname(cron_job: &Value) -> Option<String> {
+    let job = &cron_job["spec"]["jobTemplate"]["spec"];
+    let completions = job["completions"].as_i64().unwrap_or(1);
+    if job["completionMode"] != "Indexed" || completions < 1 {
+        return None;
+    }
+    // The shortest suffix of a Job name has eight characters (spec/jobs.md 7.6).
+    let hostname = format!("{}-12345678-{}", meta::name(cron_job), completions - 1);
+    (!names::dns_label(&hostname).is_empty()).then_some(hostname)
 }
 
 fn schedule(spec: &Value, before: Option<&Value>, errors: &mut Vec<FieldError>) {

@@ -192,3 +192,55 @@ fn warnings() {
           see https://kubernetes.io/docs/concepts/workloads/controllers/cron-jobs/ for more details"]
     );
 }
+
+#[test]
+fn an_indexed_template_needs_a_name_that_fits_hostnames() {
+    let indexed = |name: &str, completions: i32| {
+        let changes = [
+            ("/metadata/name", json!(name)),
+            ("/spec/jobTemplate/spec/completionMode", json!("Indexed")),
+            ("/spec/jobTemplate/spec/completions", json!(completions)),
+        ];
+        with(cron_job(), &changes)
+    };
+    let long = "n".repeat(52);
+    assert_eq!(texts(create(kind(), &indexed(&long, 10))), [""; 0]);
+    for errors in
+        [create(kind(), &indexed(&long, 11)), create(kind(), &indexed("a.b", 1)), update(kind(), &indexed(&long, 11), &indexed(&long, 10))]
+    {
+        let errors = texts(errors);
+        assert!(matches!(&errors[..], [error] if error.starts_with("metadata.name") && error.contains("not a DNS label")), "{errors:?}");
+    }
+    assert_eq!(texts(update(kind(), &indexed(&long, 12), &indexed(&long, 11))), [""; 0], "a stored CronJob stays editable");
+}
+
+#[test]
+fn the_daylight_saving_annotation_is_validated() {
+    for (value, errors) in [("once-a-day", 0), ("wall-clock", 0), ("true", 1), ("", 1)] {
+        let new = with(cron_job(), &[("/metadata/annotations", json!({"piecework.dev/daylight-saving": value}))]);
+        let found = [create(kind(), &new), update(kind(), &new, &cron_job()), status_update(kind(), &new, &cron_job())];
+        assert_eq!(found.map(|found| found.len()), [errors; 3], "{value}");
+    }
+}
+
+#[test]
+fn only_a_schedule_edit_moves_the_time_of_the_last_edit() {
+    use crate::cron::annotations::{DAYLIGHT_SAVING, SCHEDULE_CHANGED_AT};
+    let (earlier, now) = ("2026-01-01T00:00:00Z", "2026-02-01T00:00:00Z");
+    let mut stored = with(cron_job(), &[("/metadata/annotations", json!({SCHEDULE_CHANGED_AT: earlier}))]);
+    for (path, value, expected) in [
+        ("/spec/schedule", json!("@daily"), now),
+        ("/spec/timeZone", json!("Asia/Tokyo"), now),
+        ("/metadata/annotations", json!({DAYLIGHT_SAVING: "once-a-day"}), now),
+        ("/metadata/annotations", json!({DAYLIGHT_SAVING: "wall-clock"}), earlier),
+        ("/metadata/annotations", json!({SCHEDULE_CHANGED_AT: "2030-01-01T00:00:00Z"}), earlier),
+        ("/metadata/annotations", json!({}), earlier),
+        ("/spec/suspend", json!(true), earlier),
+    ] {
+        let mut new = with(stored.clone(), &[(path, value.clone())]);
+        strategy::record_schedule_change(kind(), &mut new, &stored, now.parse().unwrap());
+        assert_eq!(new["metadata"]["annotations"][SCHEDULE_CHANGED_AT], expected, "{path} = {value}");
+    }
+    strategy::prepare_create(kind(), &mut stored, now.parse().unwrap());
+    assert!(stored["metadata"]["annotations"].is_null(), "a copy does not inherit the time");
+}

@@ -143,6 +143,7 @@ pub fn status_update(kind: &Kind, new: &Value, old: &Value) -> Vec<FieldError> {
             }
             job_status::update(new, old, &mut errors);
         }
+        "CronJob" => cron_job::daylight_saving(new, &mut errors),
         "Pod" => pod_update::status(new, old, &mut errors),
         "Node" => small_kinds::node(new, Some(old), &mut errors),
         "Namespace" => small_kinds::namespace_status(new, &mut errors),

@@ -42,7 +42,6 @@ struct Run<'a> {
     applier: &'a Applier,
     /// With the resourceVersion of the last write.
     cron_job: CronJob,
-    cron_jobs: Api<CronJob>,
     jobs: Api<Job>,
 }
 
@@ -57,17 +56,23 @@ impl Applier {
         self.recorder.publish(EventNote { object, event_type, reason, message: event.message });
     }
 
+    /// Writes the status and annotations of a CronJob, and returns it as stored.
+    ///
+    /// # Errors
+    /// Fails if the request does, for example because the CronJob has changed since it was read.
+    pub async fn replace_status(&self, cron_job: &CronJob) -> Result<CronJob, Error> {
+        let api: Api<CronJob> = Api::namespaced(self.client.clone(), cron_job.metadata.namespace.as_deref().unwrap_or_default());
+        let stored = api.replace_status(cron_job.metadata.name.as_deref().unwrap_or_default(), &parameters(), cron_job).await?;
+        self.written.note(&stored.metadata);
+        Ok(stored)
+    }
+
     /// Out: whether old Jobs are left that should go. That is no error, whose delay would take the place of the next scheduled time.
     pub async fn apply(&self, cron_job: &CronJob, plan: Plan) -> Result<bool, Error> {
         let namespace = cron_job.metadata.namespace.as_deref().unwrap_or_default();
-        let mut run = Run {
-            applier: self,
-            cron_job: cron_job.clone(),
-            cron_jobs: Api::namespaced(self.client.clone(), namespace),
-            jobs: Api::namespaced(self.client.clone(), namespace),
-        };
+        let mut run = Run { applier: self, cron_job: cron_job.clone(), jobs: Api::namespaced(self.client.clone(), namespace) };
         let uid = ownership::uid(&cron_job.metadata);
-        let news = |event: &Event| event.reason != "MissSchedule" || self.written.is_news(uid, &event.message);
+        let news = |event: &Event| !event.is_about_one_run() || self.written.is_news(uid, event.reason, &event.message);
         plan.events.into_iter().filter(news).for_each(|event| run.tell(event));
         let mut is_history_left = false;
         for stage in plan.stages {
@@ -112,9 +117,7 @@ impl Run<'_> {
 
     async fn write_status(&mut self, status: CronJobStatus) -> Result<(), Error> {
         let cron_job = CronJob { status: Some(status), ..self.cron_job.clone() };
-        let name = self.cron_job.metadata.name.as_deref().unwrap_or_default();
-        self.cron_job = self.cron_jobs.replace_status(name, &parameters(), &cron_job).await?;
-        self.applier.written.note(&self.cron_job.metadata);
+        self.cron_job = self.applier.replace_status(&cron_job).await?;
         Ok(())
     }
 

@@ -8,7 +8,7 @@ mod tests;
 mod written;
 
 use crate::{
-    Options, Tasks,
+    Options, Scope, Tasks,
     informers::{BY_OWNER, Informers},
     limits,
     work::{Again, RETRY, until, work},
@@ -26,10 +26,7 @@ use piecework_client::{
     workqueue::Workqueue,
 };
 use piecework_reconcile::{
-    cron::{
-        self, Settings,
-        edit::{Edit, edited},
-    },
+    cron::{self, Settings, edit},
     ownership,
 };
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
@@ -55,6 +52,7 @@ pub(crate) fn start(informers: &mut Informers, client: &Client, clock: &Arc<dyn 
         jobs: informers.jobs.cache.clone(),
         clock: clock.clone(),
         settings,
+        records_edits: matches!(options.scope, Scope::Workloads),
         applier: Applier::new(client.clone(), recorder, written.clone(), options.metrics.clone()),
         written,
     });
@@ -76,6 +74,8 @@ struct Controller {
     jobs: Cache<Job>,
     clock: Arc<dyn Clock>,
     settings: Settings,
+    /// The API server may be kube-apiserver, which does not record when a schedule is edited.
+    records_edits: bool,
     applier: Applier,
     written: Written,
 }
@@ -87,13 +87,18 @@ impl Controller {
         let uid = ownership::uid(&cached.metadata);
         let mut jobs = self.jobs.by_index(BY_OWNER, uid);
         self.look_for_doubted(&cached, &mut jobs).await?;
-        let fresh = if self.written.is_after(&cached.metadata) || cron::forgotten(&cached, &jobs) {
+        let is_unrecorded = |cron_job: &CronJob| self.records_edits && !edit::is_recorded(cron_job);
+        let fresh = if self.written.is_after(&cached.metadata) || is_unrecorded(&cached) || cron::forgotten(&cached, &jobs) {
             let api: Api<CronJob> = Api::namespaced(self.client.clone(), cached.metadata.namespace.as_deref().unwrap_or_default());
             api.get_opt(cached.metadata.name.as_deref().unwrap_or_default()).await?.map(Arc::new)
         } else {
             Some(cached.clone())
         };
-        let Some(cron_job) = fresh.filter(|fresh| ownership::uid(&fresh.metadata) == uid) else { return Ok(Again::No) };
+        let Some(mut cron_job) = fresh.filter(|fresh| ownership::uid(&fresh.metadata) == uid) else { return Ok(Again::No) };
+        if is_unrecorded(&cron_job) {
+            let recorded = edit::record(Arc::unwrap_or_clone(cron_job), self.clock.now());
+            cron_job = Arc::new(self.applier.replace_status(&recorded).await?);
+        }
         let gone = self.gone(&cron_job, &jobs).await?;
         let now = self.clock.now();
         let plan = cron::reconcile(&cron_job, &jobs, &gone, &self.settings, now);
@@ -138,18 +143,10 @@ fn watch_cron_jobs(informers: &mut Informers, queue: &Workqueue<String>, control
     let (queue, controller) = (queue.clone(), controller.clone());
     informers.cron_jobs.informer.add_handler(move |delta: &Delta<CronJob>| match delta {
         Delta::Added(cron_job) => queue.add(object_key(&cron_job.metadata)),
-        Delta::Updated { old, new } => {
-            let now = controller.clock.now();
-            match edited(old, new, &controller.settings, now) {
-                Edit::SyncNow => queue.add(object_key(&new.metadata)),
-                Edit::SyncAt(at) => {
-                    // At the old schedule's time the last one of the new schedule would count as missed.
-                    queue.cancel_delay(&object_key(&new.metadata));
-                    queue.add_after(object_key(&new.metadata), until(at, now));
-                }
-                Edit::Unusable(event) => controller.applier.tell(new, event),
-            }
-        }
+        Delta::Updated { old, new } => match edit::warn_if_unparseable(old, new) {
+            Some(event) => controller.applier.tell(new, event),
+            None => queue.add(object_key(&new.metadata)),
+        },
         Delta::Deleted(cron_job) => {
             queue.cancel_delay(&object_key(&cron_job.metadata));
             controller.written.forget(ownership::uid(&cron_job.metadata));

@@ -81,6 +81,7 @@ async fn ticking(client: &Client, policy: &str) -> (Controller, SetClock) {
         jobs: frozen(client).await,
         clock: shared,
         settings: Settings { local_zone: TimeZone::UTC },
+        records_edits: false,
         applier: Applier::new(client.clone(), recorder, written.clone(), Arc::default()),
         written,
     };

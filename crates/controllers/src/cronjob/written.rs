@@ -10,14 +10,16 @@ use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
+type MessageByReason = BTreeMap<&'static str, String>;
+
 #[derive(Clone, Default)]
 pub struct Written {
     versions: Arc<Mutex<BTreeMap<String, Option<u64>>>>,
     /// By CronJob, the name of a Job that may exist although no status lists it: its creation, or the write of the status after it, was not
     /// answered.
     doubted: Arc<Mutex<BTreeMap<String, String>>>,
-    /// By CronJob, the last run that was told to be missed.
-    missed: Arc<Mutex<BTreeMap<String, String>>>,
+    /// By CronJob, the last Events that were published about single runs.
+    reported: Arc<Mutex<BTreeMap<String, MessageByReason>>>,
 }
 
 impl Written {
@@ -44,15 +46,15 @@ impl Written {
         }
     }
 
-    /// Whether this has not been told yet; every look at the CronJob finds the same run missed.
-    pub fn is_news(&self, uid: &str, missed: &str) -> bool {
-        let mut told = self.missed.lock().unwrap_or_else(PoisonError::into_inner);
-        told.insert(uid.to_owned(), missed.to_owned()).as_deref() != Some(missed)
+    /// Whether the message differs from the last one with this reason, which it then replaces.
+    pub fn is_news(&self, uid: &str, reason: &'static str, message: &str) -> bool {
+        let mut reported = self.reported.lock().unwrap_or_else(PoisonError::into_inner);
+        reported.entry(uid.to_owned()).or_default().insert(reason, message.to_owned()).as_deref() != Some(message)
     }
 
     pub fn forget(&self, uid: &str) {
         self.lock().remove(uid);
-        self.missed.lock().unwrap_or_else(PoisonError::into_inner).remove(uid);
+        self.reported.lock().unwrap_or_else(PoisonError::into_inner).remove(uid);
         self.doubt(uid, None);
     }
 
@@ -84,7 +86,8 @@ mod tests {
             assert_eq!(written.is_after(&meta(cached)), after, "{cached}");
         }
         written.note(&meta("12"));
-        assert_eq!(["a", "a", "b"].map(|run| written.is_news("u", run)), [true, false, true]);
+        assert_eq!(["a", "a", "b"].map(|run| written.is_news("u", "Missed", run)), [true, false, true]);
+        assert!(written.is_news("u", "Skipped", "c") && !written.is_news("u", "Missed", "b"));
         written.doubt("u", Some("j".into()));
         assert_eq!(written.doubted("u").as_deref(), Some("j"));
         written.forget("u");

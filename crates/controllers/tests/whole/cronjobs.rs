@@ -143,14 +143,14 @@ async fn a_job_that_was_taken_away_forbids_no_other() {
 #[tokio::test]
 async fn after_a_stop_one_job_makes_up_for_all() {
     let mut cluster = Cluster::with_node().await;
-    create(&cluster, "0 0 1 1 *", Some(0), json!({"suspend": true})).await;
+    create(&cluster, "*/5 * * * *", Some(0), json!({"suspend": true})).await;
     // Two hours ago, as if the controllers had been down since.
     let two_hours_ago = jiff::Timestamp::from_second(now().as_second() - 7200).unwrap();
     let status = json!({"status": {"lastScheduleTime": two_hours_ago}});
     piecework_client::patch::patch_status::<CronJob>(&cron_jobs(&cluster), "tick", "test", &Patch::Merge(status)).await.unwrap();
     cluster.restart_controllers();
     let before = now();
-    let change = json!({"spec": {"suspend": false, "schedule": "*/5 * * * *"}});
+    let change = json!({"spec": {"suspend": false}});
     patch::<CronJob>(&cron_jobs(&cluster), "tick", "test", &Patch::Merge(change)).await.unwrap();
     cluster.restart_controllers();
     let cron_job = object_when(&cron_jobs(&cluster), "tick", |cron_job| {

@@ -3,7 +3,7 @@
 //! In: the CronJob, a planned time. Out: a Job whose name is the lock against a second one. Never: a change of the template.
 
 use super::{history, planned::Times};
-use crate::ownership;
+use crate::{job::indexed, ownership};
 use jiff::{Timestamp, tz::TimeZone};
 use k8s_openapi::{
     api::{
@@ -12,18 +12,31 @@ use k8s_openapi::{
     },
     apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time},
 };
-use piecework_api::cron::Pattern;
+use piecework_api::{cron::Pattern, names};
 
 /// Annotation of a Job: the time it was planned for, in the CronJob's zone.
 pub const SCHEDULED_TIMESTAMP: &str = "batch.kubernetes.io/cronjob-scheduled-timestamp";
 
 const MINUTE: i64 = 60;
 
-/// `<cronjob>-<minutes since 1970>`. Runs of an interval below a minute would share that name, so theirs end in seconds since 1970 (ten
-/// digits, as long as the 52 characters of a CronJob's name leave room for).
+/// Returns `<cronjob>-<minutes since 1970>`.
+///
+/// Runs less than a minute apart would share that name, so theirs end in seconds since 1970. Where
+/// these ten digits make the hostnames of an Indexed Job too long, they are written in hexadecimal,
+/// which is as short as the minutes.
 pub fn name(cron_job: &CronJob, times: &Times, planned: Timestamp) -> String {
-    let unit = if matches!(times.pattern, Pattern::Every(seconds) if seconds < MINUTE) { 1 } else { MINUTE };
-    format!("{}-{}", cron_job.metadata.name.as_deref().unwrap_or_default(), planned.as_second().div_euclid(unit))
+    let [minutes, seconds, hexadecimal] = candidate_names(cron_job, planned);
+    if !matches!(times.pattern, Pattern::Every(interval) if interval < MINUTE) {
+        return minutes;
+    }
+    let indexed = cron_job.spec.job_template.spec.as_ref().filter(|spec| indexed::indexed(spec));
+    let last_index = indexed.map(|spec| spec.completions.unwrap_or(1).max(1) - 1);
+    if last_index.is_none_or(|index| names::dns_label(&format!("{seconds}-{index}")).is_empty()) { seconds } else { hexadecimal }
+}
+
+fn candidate_names(cron_job: &CronJob, planned: Timestamp) -> [String; 3] {
+    let (prefix, seconds) = (cron_job.metadata.name.as_deref().unwrap_or_default(), planned.as_second());
+    [format!("{prefix}-{}", seconds.div_euclid(MINUTE)), format!("{prefix}-{seconds}"), format!("{prefix}-{seconds:x}")]
 }
 
 pub fn job(cron_job: &CronJob, times: &Times, planned: Timestamp) -> Job {
@@ -55,8 +68,7 @@ fn written(cron_job: &CronJob, times: &Times, planned: Timestamp) -> String {
 /// The time that this controller made the Job for; None for one that somebody else made. Name and annotation must agree.
 pub fn planned_for(cron_job: &CronJob, job: &Job) -> Option<Timestamp> {
     let planned: Timestamp = job.metadata.annotations.as_ref()?.get(SCHEDULED_TIMESTAMP)?.parse().ok()?;
-    let number: i64 = job.metadata.name.as_deref()?.strip_prefix(cron_job.metadata.name.as_deref()?)?.strip_prefix('-')?.parse().ok()?;
-    [1, MINUTE].iter().any(|unit| planned.as_second().div_euclid(*unit) == number).then_some(planned)
+    candidate_names(cron_job, planned).contains(job.metadata.name.as_ref()?).then_some(planned)
 }
 
 /// Whether the CronJob controls the Job: the UID decides, not the name.

@@ -1,33 +1,71 @@
-//! What an edit of a CronJob means for its next sync (spec/jobs.md 7.3): a new schedule waits for its own next time.
+//! Edits of a CronJob's schedule, which counts from the moment it was set (spec/jobs.md 7.4).
 //!
-//! In: the CronJob before and after. Out: when to sync. Never: a sync now only because the schedule is new: it would run a past time.
+//! piecework's API server records that moment in [`SCHEDULE_CHANGED_AT`]. kube-apiserver does not,
+//! so a standalone controller detects edits and writes the annotation itself, with [`record`].
 
-use super::{AFTER_PLANNED, Event, Settings, times};
+use super::{Event, annotation, daylight_saving};
 use jiff::Timestamp;
 use k8s_openapi::api::batch::v1::CronJob;
-use piecework_api::cron;
+use piecework_api::{
+    cron::{
+        self,
+        annotations::{DaylightSaving, SCHEDULE_CHANGED_AT},
+    },
+    strategy,
+};
+use serde_json::{Value, json};
 
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Edit {
-    SyncNow,
-    SyncAt(Timestamp),
-    /// It does not run with this schedule; the reason.
-    Unusable(Event),
+/// Annotation with the schedule that a standalone controller saw last, as JSON.
+pub const OBSERVED_SCHEDULE: &str = "piecework.dev/observed-schedule";
+
+/// Returns when the schedule was last edited, or `None` if it never was.
+pub fn changed_at(cron_job: &CronJob) -> Option<Timestamp> {
+    annotation(cron_job, SCHEDULE_CHANGED_AT)?.parse().ok()
 }
 
-pub fn edited(old: &CronJob, new: &CronJob, settings: &Settings, now: Timestamp) -> Edit {
-    let (before, after) = (&old.spec, &new.spec);
-    if before.schedule == after.schedule && before.time_zone == after.time_zone {
-        return Edit::SyncNow;
-    }
-    if cron::parse(&after.schedule).is_err() {
-        let message = format!("unparseable schedule for cronjob: {}", after.schedule);
-        return Edit::Unusable(Event::warning("UnParseableCronJobSchedule", message));
-    }
-    let since = super::since(new, &new.status.clone().unwrap_or_default());
-    // Told when it is synced, not here.
-    match times(new, since, settings, &mut Vec::new()).and_then(|times| times.next(now)).map(|next| next.checked_add(AFTER_PLANNED)) {
-        Some(Ok(at)) => Edit::SyncAt(at),
-        _ => Edit::SyncNow,
-    }
+/// Returns the Event for an edit that makes the schedule unparseable.
+pub fn warn_if_unparseable(old: &CronJob, new: &CronJob) -> Option<Event> {
+    let schedule = &new.spec.schedule;
+    (old.spec.schedule != *schedule && cron::parse(schedule).is_err())
+        .then(|| Event::warning("UnParseableCronJobSchedule", format!("unparseable schedule for cronjob: {schedule}")))
+}
+
+/// Whether [`OBSERVED_SCHEDULE`] matches the current schedule.
+pub fn is_recorded(cron_job: &CronJob) -> bool {
+    observed_schedule(cron_job) == Some(current_schedule(cron_job))
+}
+
+/// Returns the CronJob with its schedule, and the time of the edit if there was one, recorded.
+///
+/// `cron_job` should include `managedFields`. Where they do not date the edit, it counts from `now`.
+pub fn record(mut cron_job: CronJob, now: Timestamp) -> CronJob {
+    let current = current_schedule(&cron_job);
+    let edited_at = match observed_schedule(&cron_job) {
+        Some(observed) if observed == current => None,
+        None if cron_job.metadata.generation == Some(1) => None,
+        // Removing a field leaves no time in managedFields, and only `schedule` cannot be removed.
+        Some(observed) if ["timeZone", "onceADay"].iter().any(|key| observed[key] != current[key]) => Some(now),
+        _ => Some(last_schedule_write(&cron_job).unwrap_or(now)),
+    };
+    let annotations = cron_job.metadata.annotations.get_or_insert_default();
+    annotations.insert(OBSERVED_SCHEDULE.into(), current.to_string());
+    annotations.extend(edited_at.map(|at| (SCHEDULE_CHANGED_AT.into(), strategy::time(at))));
+    cron_job
+}
+
+fn current_schedule(cron_job: &CronJob) -> Value {
+    let once_a_day = daylight_saving::policy(cron_job) == Ok(DaylightSaving::OnceADay);
+    json!({"schedule": cron_job.spec.schedule, "timeZone": cron_job.spec.time_zone, "onceADay": once_a_day})
+}
+
+fn observed_schedule(cron_job: &CronJob) -> Option<Value> {
+    serde_json::from_str(annotation(cron_job, OBSERVED_SCHEDULE)?).ok()
+}
+
+/// The last write by a manager of the schedule or time zone: an upper bound for when they were set.
+fn last_schedule_write(cron_job: &CronJob) -> Option<Timestamp> {
+    let owns_schedule = |fields: &Value| ["f:schedule", "f:timeZone"].iter().any(|field| fields["f:spec"].get(field).is_some());
+    let entries = cron_job.metadata.managed_fields.iter().flatten();
+    let owners = entries.filter(|entry| entry.fields_v1.as_ref().is_some_and(|fields| owns_schedule(&fields.0)));
+    owners.filter_map(|entry| Some(entry.time.as_ref()?.0)).max()
 }

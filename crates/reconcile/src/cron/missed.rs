@@ -20,8 +20,8 @@ pub enum Due {
     TooLate { planned: Timestamp },
 }
 
-/// `since`: the last planned time that was started, or the creation. Two planned times are never closer than a second, so the rule about
-/// closer ones has no case here.
+/// `since`: the last planned time that was started, the last edit or the creation. Two planned
+/// times are never closer than a second, so the rule about closer ones has no case here.
 pub fn due(times: &Times, since: Timestamp, deadline_seconds: Option<i64>, now: Timestamp) -> Due {
     let earliest =
         deadline_seconds.and_then(|seconds| now.checked_sub(SignedDuration::from_secs(seconds)).ok()).map_or(since, |cut| cut.max(since));

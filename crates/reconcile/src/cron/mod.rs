@@ -4,12 +4,15 @@
 //! What upstream reads live in the middle of a sync is asked for beforehand: `forgotten` and `unseen` say what the shell has to look up.
 
 pub mod child;
+pub mod daylight_saving;
 pub mod edit;
 pub mod history;
 pub mod missed;
 pub mod plan;
 pub mod planned;
 
+#[cfg(test)]
+mod daylight_saving_tests;
 #[cfg(test)]
 mod laws_tests;
 #[cfg(test)]
@@ -184,18 +187,27 @@ fn times(cron_job: &CronJob, since: Timestamp, settings: &Settings, events: &mut
     };
     let inside = zone.and_then(|name| cron::find_zone(&name).ok());
     let zone = inside.or(named).unwrap_or_else(|| settings.local_zone.clone());
-    Some(Times { pattern, zone, anchor: since })
+    let daylight_saving = daylight_saving::policy(cron_job).map_err(|warning| events.push(warning)).unwrap_or_default();
+    Some(Times { pattern, zone, anchor: since, daylight_saving })
 }
 
-/// The last planned time that was started, or the creation.
+/// Runs count from the last one started (or the creation), or from a later edit of the schedule.
 fn since(cron_job: &CronJob, status: &CronJobStatus) -> Timestamp {
-    status.last_schedule_time.as_ref().or(cron_job.metadata.creation_timestamp.as_ref()).map_or(Timestamp::UNIX_EPOCH, |time| time.0)
+    let last = status.last_schedule_time.as_ref().or(cron_job.metadata.creation_timestamp.as_ref()).map(|time| time.0);
+    last.max(edit::changed_at(cron_job)).unwrap_or(Timestamp::UNIX_EPOCH)
+}
+
+fn annotation<'a>(cron_job: &'a CronJob, name: &str) -> Option<&'a str> {
+    cron_job.metadata.annotations.as_ref()?.get(name).map(String::as_str)
 }
 
 /// Which planned time to start, if any, and its Job (7.3, steps 5 to 8).
 fn decide(cron_job: &CronJob, status: &CronJobStatus, times: &Times, now: Timestamp, plan: &mut Plan) -> Option<(Timestamp, Job)> {
     let spec = &cron_job.spec;
-    plan.requeue_at = times.next(now).and_then(|next| next.checked_add(AFTER_PLANNED).ok());
+    // A run that a clock change omits is reported when it would have been due.
+    let next = times.next(now).map(|next| times.affected(now, next).next().map_or(next, |affected| affected.at));
+    plan.requeue_at = next.and_then(|next| next.checked_add(AFTER_PLANNED).ok());
+    plan.events.extend(daylight_saving::report_omitted(times, now));
     let planned = match missed::due(times, times.anchor, spec.starting_deadline_seconds, now) {
         Due::Nothing => return None,
         Due::Never => {
@@ -227,6 +239,7 @@ fn decide(cron_job: &CronJob, status: &CronJobStatus, times: &Times, now: Timest
         plan.events.push(Event::normal("JobAlreadyActive", message));
         return None;
     }
+    plan.events.extend(daylight_saving::report_started(times, planned));
     Some((planned, child::job(cron_job, times, planned)))
 }
 

@@ -5,6 +5,7 @@
 //!
 //! The applier stops at the first stage that fails (but see `DeleteHistory`), and the next reconciliation carries on.
 
+use super::daylight_saving::{ADJUSTED, REPEATED, SKIPPED};
 use crate::ownership::ObjectRef;
 use jiff::Timestamp;
 use k8s_openapi::api::batch::v1::{CronJobStatus, Job};
@@ -49,6 +50,12 @@ pub struct Event {
 }
 
 impl Event {
+    /// Whether it concerns one scheduled time. Every sync finds such an Event again, but it should
+    /// be published once.
+    pub fn is_about_one_run(&self) -> bool {
+        matches!(self.reason, "MissSchedule" | SKIPPED | REPEATED | ADJUSTED)
+    }
+
     pub fn normal(reason: &'static str, message: impl Into<String>) -> Self {
         Event { warning: false, reason, message: message.into() }
     }

@@ -3,13 +3,14 @@
 //! In: a pattern, a zone, where `@every` counts from. Out: the next planned time, or the latest one. Never: a step minute by minute.
 //! A zone's time is cut at its transitions into stretches of one offset, in which local time is plain arithmetic. So a local time that a
 //! transition skips does not exist, and one that it repeats comes twice.
+//! [`DaylightSaving::OnceADay`] corrects both cases afterwards.
 
 use jiff::{
     Timestamp, ToSpan,
-    civil::{Date, date},
+    civil::{Date, DateTime, date},
     tz::TimeZone,
 };
-use piecework_api::cron::{Fields, Pattern};
+use piecework_api::cron::{Fields, Pattern, annotations::DaylightSaving};
 
 /// The search for a planned time ends with this many further years (spec/jobs.md 7.2).
 pub const SEARCH_YEARS: i16 = 5;
@@ -22,14 +23,32 @@ const DAY_MINUTES: i64 = 24 * 60;
 pub struct Times {
     pub pattern: Pattern,
     pub zone: TimeZone,
-    /// `@every` is counted from here: the last planned time or the creation.
+    /// `@every` is counted from here: the last planned time, the last edit or the creation.
     pub anchor: Timestamp,
+    pub daylight_saving: DaylightSaving,
+}
+
+/// The direction in which a zone's clocks are changed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ClockChange {
+    Forward,
+    Back,
+}
+
+/// A scheduled local time that a clock change skips or repeats.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct AffectedTime {
+    pub change: ClockChange,
+    pub local: DateTime,
+    /// The moment of the change for a skipped time; the second occurrence of a repeated time.
+    pub at: Timestamp,
 }
 
 impl Times {
     /// The first planned time after `after`. None: there is none within five years.
     pub fn next(&self, after: Timestamp) -> Option<Timestamp> {
         match self.pattern {
+            Pattern::Fields(fields) if self.daylight_saving == DaylightSaving::OnceADay => self.next_once_a_day(&fields, after),
             Pattern::Fields(fields) => next(&fields, &self.zone, after),
             Pattern::Every(seconds) => self.step(seconds, after, 1),
         }
@@ -38,9 +57,51 @@ impl Times {
     /// The last planned time that is after `after` and not after `until`.
     pub fn latest(&self, after: Timestamp, until: Timestamp) -> Option<Timestamp> {
         match self.pattern {
-            Pattern::Fields(fields) => latest(&fields, &self.zone, after, until),
+            Pattern::Fields(_) => latest(self, after, until),
             Pattern::Every(seconds) => self.step(seconds, until, 0).filter(|planned| *planned > after && *planned > self.anchor),
         }
+    }
+
+    /// Yields, for each clock change, the first affected time after `after` and not after `until`.
+    ///
+    /// Intervals and schedules that match every hour keep their rhythm, so they have none.
+    pub fn affected(&self, after: Timestamp, until: Timestamp) -> impl Iterator<Item = AffectedTime> {
+        // `after` may lie within a repeated period, which lasts a day at most.
+        let from = Timestamp::from_second(after.as_second() - DAY_MINUTES * MINUTE).unwrap_or(after);
+        let changes = self.zone.following(from).map(|transition| transition.timestamp()).take_while(move |change| *change <= until);
+        changes.filter_map(move |change| self.first_affected(change, after)).filter(move |time| after < time.at && time.at <= until)
+    }
+
+    /// Returns the affected time that falls exactly on `at`, a whole second.
+    pub fn affected_at(&self, at: Timestamp) -> Option<AffectedTime> {
+        self.affected(at.checked_sub(1.second()).ok()?, at).next()
+    }
+
+    fn first_affected(&self, change: Timestamp, after: Timestamp) -> Option<AffectedTime> {
+        let fields = match self.pattern {
+            Pattern::Fields(fields) if fields.has_fixed_hours() => fields,
+            _ => return None,
+        };
+        let offset = |at| i64::from(self.zone.to_offset(at).seconds());
+        let (old, new) = (offset(change.checked_sub(1.second()).ok()?), offset(change));
+        // The first match in a range of local seconds since 1970.
+        let first_match = |from: i64, before: i64| {
+            let round_up = |second: i64| (second + MINUTE - 1).div_euclid(MINUTE);
+            next_local(&fields, round_up(from), round_up(before)).map(|minute| minute * MINUTE)
+        };
+        let second = change.as_second();
+        if new > old {
+            let local = TimeZone::UTC.to_datetime(Timestamp::from_second(first_match(second + old, second + new)?).ok()?);
+            return Some(AffectedTime { change: ClockChange::Forward, local, at: change });
+        }
+        let at = Timestamp::from_second(first_match(second.max(after.as_second() + 1) + new, second + old)? - new).ok()?;
+        Some(AffectedTime { change: ClockChange::Back, local: self.zone.to_datetime(at), at })
+    }
+
+    fn next_once_a_day(&self, fields: &Fields, after: Timestamp) -> Option<Timestamp> {
+        let mut matches = std::iter::successors(next(fields, &self.zone, after), |last| next(fields, &self.zone, *last));
+        let regular = matches.find(|at| self.affected_at(*at).is_none_or(|time| time.change != ClockChange::Back))?;
+        Some(self.affected(after, regular).find(|time| time.change == ClockChange::Forward).map_or(regular, |skipped| skipped.at))
     }
 
     /// Anchor plus so many whole intervals as fit until `at`, and `more`.
@@ -119,8 +180,8 @@ fn day_number(day: Date) -> i64 {
 }
 
 /// Halves the time in which the latest one must lie, until it is found.
-fn latest(fields: &Fields, zone: &TimeZone, after: Timestamp, until: Timestamp) -> Option<Timestamp> {
-    let within = |from: Timestamp, to: Timestamp| next(fields, zone, from).filter(|planned| *planned <= to);
+fn latest(times: &Times, after: Timestamp, until: Timestamp) -> Option<Timestamp> {
+    let within = |from: Timestamp, to: Timestamp| times.next(from).filter(|planned| *planned <= to);
     // `found` is planned; nothing is planned after `end` and up to `until`.
     let mut found = within(after, until)?;
     let mut end = until;

@@ -10,7 +10,12 @@ use piecework_api::cron::{find_zone, parse};
 use proptest::prelude::*;
 
 fn times(schedule: &str, zone: &str, anchor: &str) -> Times {
-    Times { pattern: parse(schedule).unwrap().pattern, zone: find_zone(zone).unwrap(), anchor: anchor.parse().unwrap() }
+    Times {
+        daylight_saving: Default::default(),
+        pattern: parse(schedule).unwrap().pattern,
+        zone: find_zone(zone).unwrap(),
+        anchor: anchor.parse().unwrap(),
+    }
 }
 
 /// The planned times after a moment, in UTC.
@@ -197,7 +202,12 @@ fn missed_runs() {
         ("@every 1h", 0.0, Some(10), 60.1, run(60.0, 0)),
         ("@every 1h", 0.0, Some(10), 61.0, Due::TooLate { planned: at(60.0) }),
     ] {
-        let times = Times { pattern: parse(schedule).unwrap().pattern, zone: TimeZone::UTC, anchor: at(since) };
+        let times = Times {
+            daylight_saving: Default::default(),
+            pattern: parse(schedule).unwrap().pattern,
+            zone: TimeZone::UTC,
+            anchor: at(since),
+        };
         assert_eq!(due(&times, at(since), deadline, at(now)), expected, "{schedule} since {since}, deadline {deadline:?}, now {now}");
     }
 }
@@ -296,7 +306,7 @@ proptest! {
             (Just(zone.clone()), moment(zone))
         }),
     ) {
-        let times = Times { pattern: parse(&naive.text).unwrap().pattern, zone: zone.clone(), anchor: after };
+        let times = Times { daylight_saving: Default::default(), pattern: parse(&naive.text).unwrap().pattern, zone: zone.clone(), anchor: after };
         let first = Timestamp::from_second(after.as_second().div_euclid(60) * 60 + 60).unwrap();
         let expected: Vec<Timestamp> = (0..HORIZON).map(|minute| first + minute.minutes()).filter(|at| naive.matches(*at, &zone)).collect();
         let horizon = first + HORIZON.minutes();
@@ -314,7 +324,7 @@ proptest! {
 
     #[test]
     fn only_the_latest_missed_run_is_due(naive in schedule(), after in moment(TimeZone::UTC), minutes in 0..HORIZON, deadline in prop::option::of(0..20_000_i64)) {
-        let times = Times { pattern: parse(&naive.text).unwrap().pattern, zone: TimeZone::UTC, anchor: after };
+        let times = Times { daylight_saving: Default::default(), pattern: parse(&naive.text).unwrap().pattern, zone: TimeZone::UTC, anchor: after };
         let now = after + minutes.minutes() + 1.second();
         let found = due(&times, after, deadline, now);
         let first = Timestamp::from_second(after.as_second().div_euclid(60) * 60 + 60).unwrap();

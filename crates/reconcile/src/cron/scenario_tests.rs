@@ -3,9 +3,9 @@
 
 use super::{
     child::{SCHEDULED_TIMESTAMP, started},
-    edit::{Edit, edited},
     *,
 };
+use piecework_api::cron::annotations::SCHEDULE_CHANGED_AT;
 use serde_json::{Value, json};
 
 pub fn at(text: &str) -> Timestamp {
@@ -365,21 +365,69 @@ fn a_job_that_was_created_before_a_crash_is_taken_over() {
 }
 
 #[test]
-fn edits() {
-    let old = cron_job("0 0 * * *", json!({}), json!({}));
-    let with = |schedule: &str, more: Value| cron_job(schedule, more, json!({}));
-    for (new, expected) in [
-        (with("0 0 * * *", json!({"suspend": true})), Edit::SyncNow),
-        (with("*/5 * * * *", json!({})), Edit::SyncAt(at("12:05:00.1"))),
-        (with("0 0 * * *", json!({"timeZone": "Asia/Kolkata"})), Edit::SyncAt(at("18:30:00.1"))),
-        // These have something to tell, or nothing to wait for.
-        (with("0 0 31 2 *", json!({})), Edit::SyncNow),
-        (with("*/5 * * * *", json!({"suspend": true})), Edit::SyncNow),
-        (with("*/5 * * * *", json!({"timeZone": "Mars/Base"})), Edit::SyncNow),
+fn an_edited_schedule_counts_from_the_edit() {
+    // Edited at 12:30:00: (schedule, last run, now, run that starts)
+    for (schedule, last, now, expected) in [
+        ("10 12 * * *", None, "12:31:00", None),
+        ("10 12 * * *", Some("12:05:00"), "12:31:00", None),
+        ("30 12 * * *", None, "12:30:00.9", None),
+        ("40 12 * * *", None, "15:00:00", Some("12:40:00")),
+        ("40 12 * * *", Some("12:40:00"), "15:00:00", None),
+        ("@every 20m", None, "12:49:59", None),
+        ("@every 20m", None, "12:50:00", Some("12:50:00")),
     ] {
-        assert_eq!(edited(&old, &new, &settings(), at("12:01:00")), expected);
+        let mut cron = cron_job(schedule, json!({}), json!({"lastScheduleTime": last.map(at)}));
+        cron.metadata.annotations = Some([(SCHEDULE_CHANGED_AT.to_owned(), at("12:30:00").to_string())].into());
+        assert_eq!(start(&plan(&cron, &[], now)).map(|start| start.planned), expected.map(at), "{schedule} at {now}");
+        if expected.is_none() {
+            cron.spec.starting_deadline_seconds = Some(10);
+            assert_eq!(plan(&cron, &[], now).events, [], "a time before the edit was not missed");
+        }
     }
-    let Edit::Unusable(event) = edited(&old, &with("x", json!({})), &settings(), at("12:01:00")) else { panic!() };
+}
+
+#[test]
+fn a_standalone_controller_dates_edits_itself() {
+    let mut created = cron_job("0 0 * * *", json!({"timeZone": "Asia/Tokyo"}), json!({}));
+    created.metadata.generation = Some(1);
+    let recorded = edit::record(created, at("12:00:01"));
+    assert_eq!((edit::is_recorded(&recorded), edit::changed_at(&recorded)), (true, None));
+    let date = |change: fn(&mut CronJob)| {
+        let entry = |field: &str, time| json!({"time": at(time), "fieldsV1": {"f:spec": {field: {}}}});
+        let mut cron = recorded.clone();
+        cron.metadata.generation = Some(3);
+        cron.metadata.managed_fields =
+            serde_json::from_value(json!([entry("f:schedule", "12:30:00"), entry("f:suspend", "12:40:00")])).unwrap();
+        change(&mut cron);
+        let cron = edit::record(cron, at("13:00:00"));
+        assert!(edit::is_recorded(&cron));
+        edit::changed_at(&cron)
+    };
+    assert_eq!(date(|cron| cron.spec.suspend = Some(true)), None);
+    assert_eq!(date(|cron| cron.spec.schedule = "@hourly".into()), Some(at("12:30:00")));
+    assert_eq!(date(|cron| cron.metadata.annotations = None), Some(at("12:30:00")));
+    assert_eq!(date(|cron| cron.spec.time_zone = None), Some(at("13:00:00")));
+    assert_eq!(date(|cron| (cron.spec.schedule, cron.metadata.managed_fields) = ("@hourly".into(), None)), Some(at("13:00:00")));
+}
+
+#[test]
+fn an_edit_to_an_unparseable_schedule_is_reported() {
+    let [valid, invalid] = ["0 0 * * *", "x"].map(|schedule| cron_job(schedule, json!({}), json!({})));
     let expected = Event::warning("UnParseableCronJobSchedule", "unparseable schedule for cronjob: x");
-    assert_eq!(event, expected);
+    assert_eq!(edit::warn_if_unparseable(&valid, &invalid), Some(expected));
+    assert_eq!(edit::warn_if_unparseable(&invalid, &invalid), None);
+    assert_eq!(edit::warn_if_unparseable(&invalid, &valid), None);
+}
+
+#[test]
+fn names_of_frequent_indexed_jobs_fit_hostnames() {
+    for (length, completions, suffix) in [(50, 10, "1795435210"), (50, 11, "6b042aca"), (52, 2, "6b042aca"), (48, 100_000, "6b042aca")] {
+        let template = json!({"spec": {"completionMode": "Indexed", "completions": completions, "template": {}}});
+        let mut cron = cron_job("@every 10s", json!({"jobTemplate": template}), json!({}));
+        cron.metadata.name = Some("n".repeat(length));
+        let plan = plan(&cron, &[], "12:00:11");
+        let job = &start(&plan).unwrap().job;
+        assert_eq!(job.metadata.name, Some(format!("{}-{suffix}", "n".repeat(length))));
+        assert_eq!(child::planned_for(&cron, job), Some(at("12:00:10")), "it is recognised after a crash");
+    }
 }
