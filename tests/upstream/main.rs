@@ -8,6 +8,8 @@
 mod agent;
 mod answers;
 mod changes;
+mod client_tools;
+mod control_plane;
 mod cron_job_controller;
 mod difference;
 #[path = "../fixture/etcd_certificates.rs"]
@@ -44,6 +46,8 @@ fn main() {
     ];
     let mut trials = Vec::from(trials.map(|trial| trial.with_ignored_flag(!is_possible)));
     trials.push(agent::trial().with_ignored_flag(!is_possible || !fixture::is_root()));
+    trials.extend(client_tools::trials(is_possible));
+    trials.extend(control_plane::trials(is_possible));
     libtest_mimic::run(&Arguments::from_args(), trials).exit();
 }
 

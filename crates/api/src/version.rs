@@ -2,8 +2,8 @@
 //!
 //! In: nothing. Out: a text. Never: a version that is not semver with a leading v; clients parse it.
 
-/// Kubernetes API version that is spoken. 1.33 is the newest kubectl that is tested; kubectl warns when minors differ by more than one.
-pub const GIT_VERSION: &str = concat!("v1.33.0+piecework.", env!("CARGO_PKG_VERSION"));
+/// The Kubernetes release whose API is implemented. Helm checks a chart's `kubeVersion` against it.
+pub const GIT_VERSION: &str = concat!("v1.37.0+piecework.", env!("CARGO_PKG_VERSION"));
 
 /// Its major and its minor number.
 pub fn release() -> (u32, u32) {
@@ -14,6 +14,11 @@ pub fn release() -> (u32, u32) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_version_is_that_of_the_schema() {
+        assert_eq!(GIT_VERSION.split('+').next(), Some(crate::openapi::SCHEMA_VERSION));
+    }
 
     #[test]
     fn the_text_begins_with_the_release() {

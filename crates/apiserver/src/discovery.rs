@@ -36,6 +36,7 @@ const GROUP_ORDER: &[&str] = &[
     "scheduling.k8s.io",
     "coordination.k8s.io",
     "discovery.k8s.io",
+    "resource.k8s.io",
 ];
 
 /// A document with its ETag.

@@ -30,7 +30,7 @@ const PATCH_TYPES: &[&str] = &[
     "application/strategic-merge-patch+json",
     "application/apply-patch+yaml",
 ];
-const APPLY: &str = "application/apply-patch+yaml";
+pub(crate) const APPLY: &str = "application/apply-patch+yaml";
 
 /// The type by Content-Type, except apply.
 fn patch_type(media_type: &str) -> Option<PatchType> {

@@ -247,11 +247,24 @@ fn method_not_allowed(verb: Verb, what: &str) -> Failure {
     Status::failure(405, "MethodNotAllowed", format!("{} is not supported on {what:?}", verb.name())).into()
 }
 
+/// Handles a write to a kind that never has objects. Only requests that would create one are 405.
+/// The others behave as for any absent object: clients that clean up, such as `helm uninstall`,
+/// tolerate no error but 404.
+async fn write_empty_kind(exchange: &Exchange, path: &ResourcePath, verb: Verb, body: Body) -> Outcome<Response<Body>> {
+    let status = match (verb, path.name.as_deref()) {
+        (Verb::DeleteCollection, _) => return delete::delete_collection(exchange, path, body).await,
+        (Verb::Patch, Some(_)) if body::media_type(&exchange.headers) == patch::APPLY => Status::method_not_allowed("create", path.kind),
+        (Verb::Delete | Verb::Patch | Verb::Update, Some(name)) => Status::not_found(path.kind, name),
+        _ => Status::method_not_allowed(verb.name(), path.kind),
+    };
+    Err(status.into())
+}
+
 async fn resource_request(exchange: &Exchange, path: &ResourcePath, verb: Verb, body: Body) -> Outcome<Response<Body>> {
     let kind = path.kind;
     let not_allowed = || Err(Status::method_not_allowed(verb.name(), kind).into());
     if path.subresource.is_none() && !kind.verbs.contains(&verb.name()) {
-        return not_allowed();
+        return if kind.is_always_empty() { write_empty_kind(exchange, path, verb, body).await } else { not_allowed() };
     }
     let Some(name) = path.name.as_deref() else {
         return match verb {

@@ -9,6 +9,8 @@ const READ_VERBS: &[&str] = &["get", "list", "watch"];
 
 const NEVER_MADE: Kind = Kind { verbs: READ_VERBS, ..PLAIN };
 const APPS: Kind = Kind { group: "apps", ..NEVER_MADE };
+const STORAGE: Kind = Kind { group: "storage.k8s.io", ..NEVER_MADE };
+const RESOURCE: Kind = Kind { group: "resource.k8s.io", ..NEVER_MADE };
 
 /// Kinds that clients take for granted and list beside Jobs (`kubectl apply --prune`, `cluster-info dump`, `create` of what might be a
 /// custom resource). There are none of them, and there cannot be: their lists are empty, and creating one is refused.
@@ -73,5 +75,61 @@ pub(super) static EMPTY_KINDS: &[Kind] = &[
         scope: Scope::Cluster,
         definition: "io.k8s.apiextensions-apiserver.pkg.apis.apiextensions.v1.CustomResourceDefinition",
         ..NEVER_MADE
+    },
+    // kube-scheduler schedules nothing until it has listed all of the following.
+    Kind {
+        kind: "CSIDriver",
+        plural: "csidrivers",
+        singular: "csidriver",
+        scope: Scope::Cluster,
+        definition: "io.k8s.api.storage.v1.CSIDriver",
+        ..STORAGE
+    },
+    Kind {
+        kind: "CSINode",
+        plural: "csinodes",
+        singular: "csinode",
+        scope: Scope::Cluster,
+        definition: "io.k8s.api.storage.v1.CSINode",
+        ..STORAGE
+    },
+    Kind {
+        kind: "CSIStorageCapacity",
+        plural: "csistoragecapacities",
+        singular: "csistoragecapacity",
+        definition: "io.k8s.api.storage.v1.CSIStorageCapacity",
+        ..STORAGE
+    },
+    Kind {
+        kind: "VolumeAttachment",
+        plural: "volumeattachments",
+        singular: "volumeattachment",
+        scope: Scope::Cluster,
+        definition: "io.k8s.api.storage.v1.VolumeAttachment",
+        ..STORAGE
+    },
+    Kind {
+        kind: "DeviceClass",
+        plural: "deviceclasses",
+        singular: "deviceclass",
+        scope: Scope::Cluster,
+        definition: "io.k8s.api.resource.v1.DeviceClass",
+        ..RESOURCE
+    },
+    Kind {
+        kind: "ResourceClaim",
+        plural: "resourceclaims",
+        singular: "resourceclaim",
+        definition: "io.k8s.api.resource.v1.ResourceClaim",
+        ..RESOURCE
+    },
+    Kind {
+        kind: "ResourceSlice",
+        plural: "resourceslices",
+        singular: "resourceslice",
+        scope: Scope::Cluster,
+        definition: "io.k8s.api.resource.v1.ResourceSlice",
+        field_labels: &[("spec.driver", "/spec/driver"), ("spec.nodeName", "/spec/nodeName")],
+        ..RESOURCE
     },
 ];

@@ -103,6 +103,10 @@ impl Kind {
     pub fn namespaced(&self) -> bool {
         self.scope == Scope::Namespaced
     }
+    /// Whether the kind can be listed and watched, but never has objects.
+    pub fn is_always_empty(&self) -> bool {
+        !self.verbs.contains(&"create")
+    }
     /// The subresource of that name, if the kind has it.
     pub fn subresource(&self, name: &str) -> Option<&Subresource> {
         self.subresources.iter().find(|s| s.name == name)
@@ -150,6 +154,10 @@ pub fn by_resource(group: &str, version: &str, plural: &str) -> Option<&'static 
 /// By what a manifest says: apiVersion and kind.
 pub fn by_kind(api_version: &str, kind: &str) -> Option<&'static Kind> {
     kinds().iter().find(|k| k.kind == kind && k.has_api_version(api_version))
+}
+/// Whether `api_version` and `kind` name a kind that never has objects.
+pub(crate) fn is_always_empty(api_version: &str, kind: &str) -> bool {
+    EMPTY_KINDS.iter().any(|k| k.kind == kind && k.has_api_version(api_version))
 }
 
 #[cfg(test)]

@@ -10,14 +10,20 @@ use base64::engine::general_purpose::STANDARD;
 use jiff::Timestamp;
 use piecework_json::{Map, Value};
 
-use super::MAGIC;
-use crate::schema::{self, Definition, Field, Number, Type};
+use super::{MAGIC, find_definition};
+use crate::{
+    kinds,
+    schema::{self, Definition, Field, Number, Type},
+};
 
 const OBJECT_META: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.ObjectMeta";
 const LIST_META: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.ListMeta";
 
-/// The number of `items` in every list.
-const ITEMS: u32 = 2;
+/// Returns the field numbers of a list's `metadata` and `items`. They are the same in all of
+/// Kubernetes' `generated.proto` files except that of `meta.k8s.io/v1beta1`.
+fn list_field_numbers(api_version: &str) -> (u32, u32) {
+    if api_version == "meta.k8s.io/v1beta1" { (2, 1) } else { (1, 2) }
+}
 
 /// An object in its envelope (`k8s\0` and a message `Unknown`).
 pub fn encode(object: &Value) -> Option<Vec<u8>> {
@@ -42,7 +48,8 @@ pub fn list_head(list: &Value, following: usize) -> Option<Vec<u8>> {
 
 /// Adds an object as one of a list's items.
 pub fn list_item(out: &mut Vec<u8>, object: &Value) -> Option<()> {
-    delimited(out, ITEMS, &without_envelope(object)?);
+    let (_, items) = list_field_numbers(object["apiVersion"].as_str()?);
+    delimited(out, items, &without_envelope(object)?);
     Some(())
 }
 
@@ -52,15 +59,23 @@ fn without_envelope(object: &Value) -> Option<Vec<u8>> {
     match (api_version.strip_prefix("meta.k8s.io/"), object["kind"].as_str()?) {
         (Some(_), "PartialObjectMetadata") => part(&mut raw, 1, OBJECT_META, object.get("metadata"))?,
         (Some(_), "PartialObjectMetadataList") => {
-            part(&mut raw, 1, LIST_META, object.get("metadata"))?;
+            let (metadata, _) = list_field_numbers(api_version);
+            part(&mut raw, metadata, LIST_META, object.get("metadata"))?;
             object["items"].as_array().into_iter().flatten().try_for_each(|item| list_item(&mut raw, item))?;
         }
-        (_, kind) => {
-            let definition = schema::by_kind(api_version, kind)?;
-            message(definition, &definition.numbers, object.as_object()?, &mut raw);
-        }
+        (_, kind) => match find_definition(api_version, kind) {
+            Some(definition) => message(definition, &definition.numbers, object.as_object()?, &mut raw),
+            None => part(&mut raw, 1, empty_kind_metadata(api_version, kind)?, object.get("metadata"))?,
+        },
     }
     Some(raw)
+}
+
+/// Returns the type of `metadata` in an always-empty kind or its list. The schema omits these
+/// kinds: the server only sends their empty lists and bookmarks, which have no other field.
+fn empty_kind_metadata(api_version: &str, kind: &str) -> Option<&'static str> {
+    let (kind, metadata) = kind.strip_suffix("List").map_or((kind, OBJECT_META), |item| (item, LIST_META));
+    kinds::is_always_empty(api_version, kind).then_some(metadata)
 }
 
 /// One event of a watch: a frame that begins with its length, and in it `WatchEvent {1: type, 2: RawExtension {1: envelope}}`.

@@ -53,6 +53,18 @@ pub fn decode(bytes: &[u8]) -> Result<Value, Status> {
     envelope(bytes, MAXIMUM_ENVELOPES).map_err(|error| Status::bad_request(format!("unable to decode the protobuf body: {error}")))
 }
 
+/// Finds the message of a kind, including older versions that share the message of the current one.
+fn find_definition(api_version: &str, kind: &str) -> Option<&'static schema::Definition> {
+    let known_as = match (api_version, kind) {
+        // Options belong to no group, and clients name any.
+        (_, "DeleteOptions") => "v1",
+        ("policy/v1beta1", "Eviction") => "policy/v1",
+        ("authentication.k8s.io/v1beta1", "SelfSubjectReview") => "authentication.k8s.io/v1",
+        (named, _) => named,
+    };
+    schema::by_kind(known_as, kind)
+}
+
 fn envelope(bytes: &[u8], depth: usize) -> Result<Value, Malformed> {
     let depth = depth.checked_sub(1).ok_or(Malformed::Depth)?;
     let mut reader = wire::Reader::new(bytes.strip_prefix(MAGIC).ok_or(Malformed::NoMagic)?);
@@ -81,13 +93,7 @@ fn envelope(bytes: &[u8], depth: usize) -> Result<Value, Malformed> {
             _ => {}
         }
     }
-    let known_as = match (api_version.as_str(), kind.as_str()) {
-        // Options belong to no group, and clients name any.
-        (_, "DeleteOptions") => "v1",
-        ("policy/v1beta1", "Eviction") => "policy/v1",
-        (named, _) => named,
-    };
-    let Some(definition) = schema::by_kind(known_as, &kind) else {
+    let Some(definition) = find_definition(&api_version, &kind) else {
         return Err(Malformed::UnknownKind { api_version, kind });
     };
     let mut object = piecework_json::Map::new();

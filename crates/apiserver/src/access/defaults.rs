@@ -6,10 +6,10 @@
 use piecework_api::{bootstrap_token, certificates::NODES};
 use piecework_json::{Value, json};
 
-use super::{Rule, rbac::GROUP};
+use super::{Rule, control_plane, rbac::GROUP};
 use crate::authentication::{ANONYMOUS, AUTHENTICATED, UNAUTHENTICATED};
 
-const READ: &[&str] = &["get", "list", "watch"];
+pub(super) const READ: &[&str] = &["get", "list", "watch"];
 const WRITE: &[&str] = &["create", "delete", "deletecollection", "patch", "update"];
 const ALL_VERBS: &[&str] = &["create", "delete", "deletecollection", "get", "list", "patch", "update", "watch"];
 const AGGREGATE: &str = "rbac.authorization.k8s.io/aggregate-to-";
@@ -19,7 +19,7 @@ pub(super) const AUTO_UPDATE: &str = "rbac.authorization.kubernetes.io/autoupdat
 
 /// All ClusterRoles; sums of others without their rules.
 pub(super) fn cluster_roles() -> Vec<Value> {
-    vec![
+    let mut roles = vec![
         role("cluster-admin", vec![Rule::everything(), Rule::every_path()]),
         role("system:discovery", vec![Rule::of_paths(&["get"], DISCOVERY)]),
         role("system:public-info-viewer", vec![Rule::of_paths(&["get"], &["/healthz", "/livez", "/readyz", "/version", "/version/"])]),
@@ -63,7 +63,9 @@ pub(super) fn cluster_roles() -> Vec<Value> {
         part("admin", admin()),
         part("edit", edit()),
         part("view", view()),
-    ]
+    ];
+    roles.extend(control_plane::cluster_roles());
+    roles
 }
 
 /// All ClusterRoleBindings.
@@ -163,6 +165,11 @@ fn edit() -> Vec<Rule> {
         Rule::of(WRITE, &["batch"], &["cronjobs", "jobs"]),
         Rule::of(WRITE, &["policy"], &["poddisruptionbudgets"]),
         Rule::of(ALL_VERBS, &["coordination.k8s.io"], &["leases"]),
+        // These kinds have no objects, but `helm uninstall` needs a 404 for them rather than a 403.
+        Rule::of(WRITE, &[""], &["replicationcontrollers"]),
+        Rule::of(WRITE, &["apps"], &["daemonsets", "deployments", "replicasets", "statefulsets"]),
+        Rule::of(WRITE, &["networking.k8s.io"], &["ingresses"]),
+        Rule::of(WRITE, &["resource.k8s.io"], &["resourceclaims"]),
     ]
 }
 
@@ -204,10 +211,11 @@ fn view() -> Vec<Rule> {
         Rule::of(READ, &[""], &["replicationcontrollers"]),
         Rule::of(READ, &["apps"], &["daemonsets", "deployments", "replicasets", "statefulsets"]),
         Rule::of(READ, &["networking.k8s.io"], &["ingresses"]),
+        Rule::of(READ, &["resource.k8s.io"], &["resourceclaims"]),
     ]
 }
 
-fn metadata(name: &str) -> Value {
+pub(super) fn metadata(name: &str) -> Value {
     json!({"name": name, "labels": {"kubernetes.io/bootstrapping": "rbac-defaults"}, "annotations": {AUTO_UPDATE: "true"}})
 }
 

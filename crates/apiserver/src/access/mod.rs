@@ -4,6 +4,7 @@
 //! change that was acknowledged before the question (`follow`).
 
 mod attributes;
+mod control_plane;
 mod cover;
 mod defaults;
 mod escalation;

@@ -10,7 +10,7 @@ use piecework_api::{kinds, meta, rbac::aggregated_rules, status::Status};
 use piecework_json::{Value, json};
 use piecework_store::{Error as StoreError, Expect, Op, Revision, Transaction};
 
-use super::{defaults, rbac::PREFIX};
+use super::{control_plane, defaults, rbac::PREFIX};
 use crate::{
     create,
     failure::{Failure, Outcome},
@@ -24,6 +24,8 @@ pub(crate) async fn seed(state: &Arc<State>) -> Outcome<()> {
     sum_up(&mut wanted);
     wanted.extend(defaults::cluster_role_bindings());
     wanted.extend(defaults::in_namespaces());
+    wanted.extend(control_plane::namespaced_roles());
+    wanted.extend(control_plane::bindings());
     for _ in 0..=MAX_WRITE_RETRIES {
         let mut known: BTreeMap<String, (Revision, Value)> = BTreeMap::new();
         for entry in &state.store.list(PREFIX, None, 0, None).await?.entries {
@@ -98,6 +100,14 @@ mod tests {
     use piecework_store::Entry;
 
     use super::*;
+
+    #[tokio::test]
+    async fn the_defaults_fit_into_one_etcd_transaction() {
+        let server = crate::tests::server().await;
+        let seeded = server.api.state.store.list(PREFIX, None, 0, None).await.unwrap().entries.len();
+        // The etcd store adds two operations of its own.
+        assert!(seeded + 2 <= 128, "{seeded} objects exceed etcd's default --max-txn-ops");
+    }
 
     #[tokio::test]
     async fn servers_may_start_at_the_same_time() {

@@ -110,7 +110,7 @@ async fn openapi_documents() {
 #[tokio::test]
 async fn version_health_and_metrics() {
     let server = server().await;
-    assert!(server.get("/version/").await.expect(200)["gitVersion"].as_str().unwrap().starts_with("v1.33.0+piecework"));
+    assert!(server.get("/version/").await.expect(200)["gitVersion"].as_str().unwrap().starts_with("v1.37.0+piecework"));
     assert_eq!(server.get("/readyz").await.text, "ok");
     assert_eq!(server.get("/livez?verbose").await.text, "[+]ping ok\n[+]store ok\nlivez check passed\n");
     assert_eq!(server.get("/readyz?verbose&exclude=store").await.text, "[+]ping ok\n[+]store excluded: ok\nreadyz check passed\n");

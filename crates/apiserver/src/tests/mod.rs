@@ -19,6 +19,7 @@ mod objects;
 mod pods;
 mod policy;
 mod protobuf;
+mod resource_matrix;
 mod services;
 mod starting;
 mod tls;

@@ -33,7 +33,7 @@ pub enum Purpose {
 }
 
 impl Purpose {
-    /// `kube-probe/1.33`: applications know probes by it.
+    /// `kube-probe/1.37`: applications know probes by it.
     pub fn agent(self) -> String {
         let version: Vec<&str> = GIT_VERSION.trim_start_matches('v').split('.').take(2).collect();
         format!("kube-{}/{}", if self == Purpose::Probe { "probe" } else { "lifecycle" }, version.join("."))
@@ -204,6 +204,6 @@ mod tests {
         assert_eq!(request.headers().get_all("x-a").iter().count(), 2);
         assert!(!request.headers().contains_key("user-agent"));
         assert_eq!(request.headers()["accept"], "*/*");
-        assert_eq!((Purpose::Probe.agent().as_str(), Purpose::Lifecycle.agent().as_str()), ("kube-probe/1.33", "kube-lifecycle/1.33"));
+        assert_eq!((Purpose::Probe.agent().as_str(), Purpose::Lifecycle.agent().as_str()), ("kube-probe/1.37", "kube-lifecycle/1.37"));
     }
 }

@@ -1,0 +1,316 @@
+//! Default roles and bindings of kube-scheduler and kube-controller-manager.
+//!
+//! Names and permissions are those of Kubernetes 1.34, restricted to the resources served here;
+//! `tests/upstream/control_plane.rs` compares them with kube-apiserver's. Controllers of kinds that
+//! have no objects need no role, because they only read through the manager's shared informers.
+
+use piecework_json::{Value, json};
+
+use super::{
+    Rule,
+    defaults::{READ, metadata},
+    rbac::GROUP,
+};
+
+const SCHEDULER: &str = "system:kube-scheduler";
+const MANAGER: &str = "system:kube-controller-manager";
+const SYSTEM: &str = "kube-system";
+
+const CORE: &[&str] = &[""];
+const ANY: &[&str] = &["*"];
+const BATCH: &[&str] = &["batch"];
+const CERTIFICATES: &[&str] = &["certificates.k8s.io"];
+const COORDINATION: &[&str] = &["coordination.k8s.io"];
+
+const LIST_WATCH: &[&str] = &["list", "watch"];
+const MODIFY: &[&str] = &["patch", "update"];
+const UPDATE: &[&str] = &["update"];
+
+/// A role together with its binding.
+struct Grant {
+    /// `None` for a ClusterRole and a ClusterRoleBinding.
+    namespace: Option<&'static str>,
+    role_name: String,
+    binding_name: String,
+    subjects: Vec<Value>,
+    rules: Vec<Rule>,
+}
+
+impl Grant {
+    fn new(name: &str, subjects: Vec<Value>, rules: Vec<Rule>) -> Self {
+        Grant { namespace: None, role_name: name.to_owned(), binding_name: name.to_owned(), subjects, rules }
+    }
+
+    /// With `--use-service-account-credentials` each controller runs as its own ServiceAccount.
+    fn for_controller(name: &str, rules: Vec<Rule>) -> Self {
+        Grant::new(&format!("system:controller:{name}"), vec![service_account(name)], rules)
+    }
+
+    fn in_namespace(self, namespace: &'static str) -> Self {
+        Grant { namespace: Some(namespace), ..self }
+    }
+
+    fn role_kind(&self) -> &'static str {
+        if self.namespace.is_some() { "Role" } else { "ClusterRole" }
+    }
+
+    fn to_role(&self) -> Value {
+        let mut role = self.new_object(self.role_kind(), &self.role_name);
+        role["rules"] = json!(self.rules);
+        role
+    }
+
+    fn to_binding(&self) -> Value {
+        let mut binding = self.new_object(&format!("{}Binding", self.role_kind()), &self.binding_name);
+        binding["subjects"] = json!(self.subjects);
+        binding["roleRef"] = json!({"apiGroup": GROUP, "kind": self.role_kind(), "name": self.role_name});
+        binding
+    }
+
+    fn new_object(&self, kind: &str, name: &str) -> Value {
+        let mut object = json!({"apiVersion": format!("{GROUP}/v1"), "kind": kind, "metadata": metadata(name)});
+        if let Some(namespace) = self.namespace {
+            object["metadata"]["namespace"] = json!(namespace);
+        }
+        object
+    }
+}
+
+pub(super) fn cluster_roles() -> impl Iterator<Item = Value> {
+    grants().filter(|grant| grant.namespace.is_none()).map(|grant| grant.to_role())
+}
+
+pub(super) fn namespaced_roles() -> impl Iterator<Item = Value> {
+    grants().filter(|grant| grant.namespace.is_some()).map(|grant| grant.to_role())
+}
+
+/// ClusterRoleBindings and RoleBindings.
+pub(super) fn bindings() -> impl Iterator<Item = Value> {
+    grants().map(|grant| grant.to_binding())
+}
+
+fn grants() -> impl Iterator<Item = Grant> {
+    let controllers =
+        [workload_controllers(), cluster_controllers(), endpoint_controllers(), volume_controllers(), credential_controllers()];
+    components().into_iter().chain(controllers.into_iter().flatten())
+}
+
+fn components() -> Vec<Grant> {
+    let volumes = vec![
+        read_and(MODIFY, CORE, &["persistentvolumeclaims", "persistentvolumes"]),
+        Rule::of(READ, &["storage.k8s.io"], &["storageclasses"]),
+    ];
+    // With `--authentication-kubeconfig` both look for this ConfigMap. It may be absent, but a 403
+    // makes kube-controller-manager exit.
+    let authentication = Grant::new(
+        "extension-apiserver-authentication-reader",
+        vec![user(MANAGER), user(SCHEDULER)],
+        vec![restrict(Rule::of(READ, CORE, &["configmaps"]), &["extension-apiserver-authentication"])],
+    );
+    vec![
+        Grant::new(SCHEDULER, vec![user(SCHEDULER)], scheduler_rules()),
+        Grant::new("system:volume-scheduler", vec![user(SCHEDULER)], volumes),
+        Grant::new(MANAGER, vec![user(MANAGER)], manager_rules()),
+        Grant { binding_name: format!("system::{}", authentication.role_name), ..authentication }.in_namespace(SYSTEM),
+        leader_locking("kube-scheduler"),
+        leader_locking("kube-controller-manager"),
+    ]
+}
+
+fn scheduler_rules() -> Vec<Rule> {
+    vec![
+        Rule::of(READ, CORE, &["namespaces", "nodes", "persistentvolumeclaims", "persistentvolumes", "replicationcontrollers", "services"]),
+        Rule::of(READ, &["apps"], &["replicasets", "statefulsets"]),
+        Rule::of(READ, &["policy"], &["poddisruptionbudgets"]),
+        Rule::of(READ, &["storage.k8s.io"], &["csidrivers", "csinodes", "csistoragecapacities", "volumeattachments"]),
+        Rule::of(READ, &["resource.k8s.io"], &["deviceclasses", "resourceslices"]),
+        read_and(MODIFY, &["resource.k8s.io"], &["resourceclaims"]),
+        read_and(&["delete"], CORE, &["pods"]),
+        Rule::of(&["create"], CORE, &["bindings", "pods/binding"]),
+        Rule::of(MODIFY, CORE, &["pods/status"]),
+        Rule::of(&["create"], COORDINATION, &["leases"]),
+        restrict(read_and(UPDATE, COORDINATION, &["leases"]), &["kube-scheduler"]),
+        review_tokens(),
+        review_access(),
+        record_events(),
+    ]
+}
+
+fn manager_rules() -> Vec<Rule> {
+    vec![
+        Rule::of(LIST_WATCH, ANY, ANY),
+        Rule::of(&["get"], CORE, &["configmaps", "namespaces"]),
+        Rule::of(&["create", "delete", "get", "update"], CORE, &["secrets"]),
+        Rule::of(&["create", "get", "update"], CORE, &["serviceaccounts"]),
+        Rule::of(&["create"], CORE, &["serviceaccounts/token"]),
+        Rule::of(&["create"], COORDINATION, &["leases"]),
+        restrict(Rule::of(&["get", "update"], COORDINATION, &["leases"]), &["kube-controller-manager"]),
+        review_tokens(),
+        review_access(),
+        record_events(),
+    ]
+}
+
+/// Allows leader election under any `--leader-elect-resource-name`.
+fn leader_locking(component: &str) -> Grant {
+    let subjects = vec![user(&format!("system:{component}")), service_account(component)];
+    let rules = vec![
+        read_and(&["create", "update"], COORDINATION, &["leases"]),
+        Rule::of(&["watch"], CORE, &["configmaps"]),
+        restrict(Rule::of(&["get", "update"], CORE, &["configmaps"]), &[component]),
+    ];
+    Grant::new(&format!("system::leader-locking-{component}"), subjects, rules).in_namespace(SYSTEM)
+}
+
+fn workload_controllers() -> Vec<Grant> {
+    let jobs = vec![
+        read_and(MODIFY, BATCH, &["jobs"]),
+        Rule::of(UPDATE, BATCH, &["jobs/status"]),
+        Rule::of(&["create", "delete", "list", "patch", "watch"], CORE, &["pods"]),
+        record_events(),
+    ];
+    let cron_jobs = vec![
+        read_and(UPDATE, BATCH, &["cronjobs"]),
+        Rule::of(UPDATE, BATCH, &["cronjobs/status"]),
+        read_and(&["create", "delete", "patch", "update"], BATCH, &["jobs"]),
+        Rule::of(&["delete", "list", "watch"], CORE, &["pods"]),
+        record_events(),
+    ];
+    let disruptions = vec![
+        Rule::of(READ, &["policy"], &["poddisruptionbudgets"]),
+        Rule::of(UPDATE, &["policy"], &["poddisruptionbudgets/status"]),
+        Rule::of(READ, &["apps"], &["deployments", "replicasets", "statefulsets"]),
+        Rule::of(READ, CORE, &["replicationcontrollers"]),
+        Rule::of(&["get"], ANY, &["*/scale"]),
+        Rule::of(MODIFY, CORE, &["pods/status"]),
+        record_events(),
+    ];
+    let pods = vec![
+        Rule::of(&["delete", "list", "watch"], CORE, &["pods"]),
+        Rule::of(&["patch"], CORE, &["pods/status"]),
+        Rule::of(READ, CORE, &["nodes"]),
+    ];
+    vec![
+        Grant::for_controller("job-controller", jobs),
+        Grant::for_controller("cronjob-controller", cron_jobs),
+        Grant::for_controller("ttl-after-finished-controller", vec![read_and(&["delete"], BATCH, &["jobs"]), record_events()]),
+        Grant::for_controller("disruption-controller", disruptions),
+        Grant::for_controller("pod-garbage-collector", pods),
+    ]
+}
+
+fn cluster_controllers() -> Vec<Grant> {
+    let namespaces = vec![
+        read_and(&["delete"], CORE, &["namespaces"]),
+        Rule::of(UPDATE, CORE, &["namespaces/finalize", "namespaces/status"]),
+        read_and(&["delete", "deletecollection"], ANY, ANY),
+    ];
+    let nodes = vec![
+        read_and(&["delete", "patch", "update"], CORE, &["nodes"]),
+        read_and(&["delete"], CORE, &["pods"]),
+        Rule::of(MODIFY, CORE, &["nodes/status", "pods/status"]),
+        record_events(),
+    ];
+    let quotas = vec![Rule::of(LIST_WATCH, ANY, ANY), Rule::of(UPDATE, CORE, &["resourcequotas/status"]), record_events()];
+    let aggregation = vec![read_and(&["escalate", "patch", "update"], &[GROUP], &["clusterroles"])];
+    vec![
+        Grant::for_controller("generic-garbage-collector", vec![read_and(&["delete", "patch", "update"], ANY, ANY), record_events()]),
+        Grant::for_controller("namespace-controller", namespaces),
+        Grant::for_controller("node-controller", nodes),
+        Grant::for_controller("ttl-controller", vec![Rule::of(&["list", "patch", "update", "watch"], CORE, &["nodes"]), record_events()]),
+        Grant::for_controller("resourcequota-controller", quotas),
+        Grant::for_controller("clusterrole-aggregation-controller", aggregation),
+    ]
+}
+
+fn endpoint_controllers() -> Vec<Grant> {
+    let grant = |name: &str, inputs: &[&str], group: &str, output: &str| {
+        let write = read_and(&["create", "delete", "update"], &[group], &[output]);
+        Grant::for_controller(name, vec![Rule::of(READ, CORE, inputs), write, record_events()])
+    };
+    vec![
+        grant("endpoint-controller", &["pods", "services"], "", "endpoints"),
+        grant("endpointslice-controller", &["nodes", "pods", "services"], "discovery.k8s.io", "endpointslices"),
+        grant("endpointslicemirroring-controller", &["endpoints", "services"], "discovery.k8s.io", "endpointslices"),
+    ]
+}
+
+fn volume_controllers() -> Vec<Grant> {
+    let (claims, volumes) = (&["persistentvolumeclaims"], &["persistentvolumes"]);
+    let read_pods = || Rule::of(READ, CORE, &["pods"]);
+    let binder = vec![
+        read_and(&["create", "delete", "update"], CORE, volumes),
+        read_and(UPDATE, CORE, claims),
+        Rule::of(UPDATE, CORE, &["persistentvolumeclaims/status", "persistentvolumes/status"]),
+        read_and(&["create", "delete"], CORE, &["pods"]),
+        Rule::of(READ, &["storage.k8s.io"], &["storageclasses"]),
+        Rule::of(LIST_WATCH, CORE, &["nodes"]),
+        Rule::of(&["get"], CORE, &["services"]),
+        Rule::of(&["watch"], CORE, &["events"]),
+        record_events(),
+    ];
+    vec![
+        Grant::for_controller("persistent-volume-binder", binder),
+        Grant::for_controller("ephemeral-volume-controller", vec![read_and(&["create"], CORE, claims), read_pods(), record_events()]),
+        Grant::for_controller("pvc-protection-controller", vec![read_and(UPDATE, CORE, claims), read_pods(), record_events()]),
+        Grant::for_controller("pv-protection-controller", vec![read_and(UPDATE, CORE, volumes), record_events()]),
+    ]
+}
+
+fn credential_controllers() -> Vec<Grant> {
+    let kubelet_client = "kubernetes.io/kube-apiserver-client-kubelet";
+    let signers = ["kubernetes.io/kube-apiserver-client", kubelet_client, "kubernetes.io/kubelet-serving", "kubernetes.io/legacy-unknown"];
+    let certificates = vec![
+        read_and(&["delete"], CERTIFICATES, &["certificatesigningrequests"]),
+        Rule::of(UPDATE, CERTIFICATES, &["certificatesigningrequests/approval", "certificatesigningrequests/status"]),
+        restrict(Rule::of(&["approve"], CERTIFICATES, &["signers"]), &[kubelet_client]),
+        restrict(Rule::of(&["sign"], CERTIFICATES, &["signers"]), &signers),
+        review_access(),
+        record_events(),
+    ];
+    let legacy_tokens = vec![
+        restrict(Rule::of(&["get"], CORE, &["configmaps"]), &["kube-apiserver-legacy-service-account-token-tracking"]),
+        Rule::of(&["delete", "patch"], CORE, &["secrets"]),
+    ];
+    let cluster_info =
+        vec![Rule::of(READ, CORE, &["configmaps"]), restrict(Rule::of(UPDATE, CORE, &["configmaps"]), &["cluster-info"]), record_events()];
+    vec![
+        Grant::for_controller("certificate-controller", certificates),
+        Grant::for_controller("root-ca-cert-publisher", vec![Rule::of(&["create", "update"], CORE, &["configmaps"]), record_events()]),
+        Grant::for_controller("service-account-controller", vec![Rule::of(&["create"], CORE, &["serviceaccounts"]), record_events()]),
+        Grant::for_controller("legacy-service-account-token-cleaner", legacy_tokens),
+        Grant::for_controller("bootstrap-signer", cluster_info).in_namespace("kube-public"),
+        Grant::for_controller("bootstrap-signer", vec![Rule::of(READ, CORE, &["secrets"])]).in_namespace(SYSTEM),
+        Grant::for_controller("token-cleaner", vec![read_and(&["delete"], CORE, &["secrets"]), record_events()]).in_namespace(SYSTEM),
+    ]
+}
+
+/// Allows get, list and watch in addition to `verbs`.
+fn read_and(verbs: &[&str], groups: &[&str], resources: &[&str]) -> Rule {
+    Rule::of(&[READ, verbs].concat(), groups, resources)
+}
+
+/// Restricts a rule to the objects with these names.
+fn restrict(rule: Rule, names: &[&str]) -> Rule {
+    Rule { resource_names: names.iter().map(ToString::to_string).collect(), ..rule }
+}
+
+fn record_events() -> Rule {
+    Rule::of(&["create", "patch", "update"], &["", "events.k8s.io"], &["events"])
+}
+
+fn review_tokens() -> Rule {
+    Rule::of(&["create"], &["authentication.k8s.io"], &["tokenreviews"])
+}
+
+fn review_access() -> Rule {
+    Rule::of(&["create"], &["authorization.k8s.io"], &["subjectaccessreviews"])
+}
+
+fn user(name: &str) -> Value {
+    json!({"apiGroup": GROUP, "kind": "User", "name": name})
+}
+
+fn service_account(name: &str) -> Value {
+    json!({"kind": "ServiceAccount", "name": name, "namespace": SYSTEM})
+}
