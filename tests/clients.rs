@@ -19,19 +19,17 @@ use kube::{
     api::{DeleteParams, EvictParams, ListParams, LogParams, Patch, PatchParams, PostParams, WatchEvent, WatchParams},
 };
 use libtest_mimic::{Arguments, Failed, Trial};
+use piecework_harness::{Requirement, guard};
 use serde_json::json;
 
 fn main() {
     let arguments = Arguments::from_args();
-    let installed = installed().join("installed").exists();
-    if !installed {
-        println!("skipped: the client libraries are not installed (scripts/clients)");
-    }
-    let trial = |name: &str, test: fn() -> Result<(), Failed>, possible: bool| {
-        Trial::test(name, test).with_ignored_flag(!possible || !fixture::is_root())
-    };
-    let trials =
-        vec![trial("python kubernetes", python, installed), trial("node client-node", node, installed), trial("rust kube", rust, true)];
+    let libraries = Requirement::Feature("the client libraries (scripts/clients)", || installed().join("installed").exists());
+    let trials = vec![
+        guard(Trial::test("python kubernetes", python), &[Requirement::Root, libraries]),
+        guard(Trial::test("node client-node", node), &[Requirement::Root, libraries]),
+        guard(Trial::test("rust kube", rust), &[Requirement::Root]),
+    ];
     libtest_mimic::run(&arguments, trials).exit();
 }
 

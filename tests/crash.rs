@@ -9,11 +9,12 @@ use std::{fs, os::unix::fs::symlink, path::Path, process::Command};
 use fixture::{Kubectl, Server};
 use nix::errno::Errno;
 use piecework_crash::Agent;
+use piecework_harness::{host_test, main};
 
 /// The same choices every time; when somebody dies within a request is still chance.
 const SEED: u64 = 20261217;
 
-#[test]
+#[host_test(Root)]
 fn crashes_lose_nothing_repeat_nothing_and_leave_nothing() {
     let summary = crashes(Agent::InServer, 38);
     // The rounds are enough for every named point, and there was a spawner to kill.
@@ -21,13 +22,12 @@ fn crashes_lose_nothing_repeat_nothing_and_leave_nothing() {
     assert!(summary.spawners_killed > 0 && summary.work.runs > 0, "{summary:?}");
 }
 
-#[test]
+#[host_test(Root)]
 fn nor_do_those_of_an_agent_without_its_server_and_the_other_way_round() {
     crashes(Agent::Apart, 10);
 }
 
 fn crashes(agent: Agent, rounds: u32) -> piecework_crash::Summary {
-    assert!(fixture::is_root(), "containers need root");
     let directory = tempfile::Builder::new().prefix("piecework-test-").tempdir().unwrap();
     let options = piecework_crash::Options {
         program: fixture::PIECEWORK.into(),
@@ -54,7 +54,6 @@ fn server_with_fault(directory: &Path, variable: &str) -> (Server, Kubectl) {
 
 /// With the image in `data`, and the FIFO `go`.
 fn prepared() -> tempfile::TempDir {
-    assert!(fixture::is_root(), "containers need root");
     let directory = tempfile::Builder::new().prefix("piecework-test-").tempdir().unwrap();
     fixture::import_busybox(&directory.path().join("data"));
     nix::unistd::mkfifo(&directory.path().join("go"), nix::sys::stat::Mode::S_IRWXU).unwrap();
@@ -71,7 +70,7 @@ fn waiting_job(k: &Kubectl, directory: &Path, name: &str) -> String {
 
 /// Writes are refused with their reason and reads go on. Afterwards nobody has to do anything: a Job that ended meanwhile is complete, and
 /// what was acknowledged, and nothing else, outlives a crash.
-#[test]
+#[host_test(Root)]
 fn a_failing_disk_loses_nothing_and_needs_no_hands() {
     let directory = prepared();
     let [data, fault, go] = ["data", "fault", "go"].map(|name| directory.path().join(name));
@@ -104,7 +103,7 @@ fn a_failing_disk_loses_nothing_and_needs_no_hands() {
 
 /// Six hours ahead, then six behind the truth: what ran goes on to its end, new Jobs run, what has become due happens, and a server starts
 /// on a store that is of its future.
-#[test]
+#[host_test(Root)]
 fn a_clock_that_jumps_by_hours_loses_nothing_and_needs_no_hands() {
     let directory = prepared();
     let [clock, next, go] = ["fault", "next", "go"].map(|name| directory.path().join(name));

@@ -12,18 +12,13 @@ mod fixture;
 use std::{fs, path::Path};
 
 use containerd::{Containerd, PLUGINS, boot};
-use fixture::{Kubectl, SIZE, Server, in_terminal, is_root, job, newest_kubectl, objects::object, text};
+use fixture::{Kubectl, SIZE, Server, in_terminal, job, newest_kubectl, objects::object, text};
+use piecework_harness::{host_test, main};
 use piecework_runtime::linux::{directories::Directories, traces};
 use serde_json::json;
 
-#[test]
+#[host_test(Root, Program("containerd"), Program("runc"), Program("/usr/lib/cni/bridge"))]
 fn jobs_through_containerd() {
-    let there =
-        |program: &str| ["/usr/bin", "/usr/sbin", "/usr/local/bin"].iter().any(|directory| Path::new(directory).join(program).exists());
-    if !is_root() || !there("containerd") || !there("runc") || !Path::new(PLUGINS).join("bridge").exists() {
-        eprintln!("skipped: needs root, containerd, runc and CNI plugins");
-        return;
-    }
     let directory = tempfile::Builder::new().prefix("piecework-test-").tempdir().unwrap();
     let mut containerd = Containerd::start(directory.path());
     let data = directory.path().join("data");

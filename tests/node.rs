@@ -13,8 +13,9 @@ use std::{
     process::Command,
 };
 
-use fixture::{Kubectl, PIECEWORK, Server, is_root, newest_kubectl, objects::object, sharing};
+use fixture::{Kubectl, PIECEWORK, Server, newest_kubectl, objects::object, sharing};
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
+use piecework_harness::{host_test, main};
 use serde_json::Value;
 
 /// A filesystem in memory or in a file; it goes with this value.
@@ -27,12 +28,12 @@ impl SmallDisk {
         SmallDisk(path)
     }
 
-    /// None: this machine mounts no files.
-    fn ext4(path: PathBuf, size: &str) -> Option<Self> {
+    fn ext4(path: PathBuf, size: &str) -> Self {
         let file = path.with_extension("ext4");
         fs::create_dir(&path).unwrap();
         assert!(Command::new("mke2fs").args(["-q", "-t", "ext4"]).arg(&file).arg(size).output().unwrap().status.success());
-        Command::new("mount").args(["-o", "loop"]).args([&file, &path]).status().unwrap().success().then(|| SmallDisk(path))
+        assert!(Command::new("mount").args(["-o", "loop"]).args([&file, &path]).status().unwrap().success());
+        SmallDisk(path)
     }
 }
 
@@ -43,12 +44,8 @@ impl Drop for SmallDisk {
 }
 
 /// Of two Pods the one that fills the disk, to the last byte, is evicted, and its Job goes on when there is room again.
-#[test]
+#[host_test(Root)]
 fn a_full_disk() {
-    if !is_root() {
-        eprintln!("skipped: containers need root");
-        return;
-    }
     let directory = tempfile::Builder::new().prefix("piecework-test-").tempdir().unwrap();
     let disk = SmallDisk::new(directory.path().join("data"), "size=300m,mode=0700");
     fixture::import_busybox(&disk.0);
@@ -93,12 +90,8 @@ fn a_full_disk() {
 }
 
 /// Logs of Pods that have ended make room, and the Pod that runs stays.
-#[test]
+#[host_test(Root)]
 fn a_disk_full_of_logs() {
-    if !is_root() {
-        eprintln!("skipped: containers need root");
-        return;
-    }
     let directory = tempfile::Builder::new().prefix("piecework-test-").tempdir().unwrap();
     let disk = SmallDisk::new(directory.path().join("data"), "size=40m,mode=0700");
     fixture::import_busybox(&disk.0);
@@ -125,12 +118,8 @@ fn a_disk_full_of_logs() {
 }
 
 /// With no room for its log, nor for anybody's complaints, a container still ends as it does: its Job is complete when there is room again.
-#[test]
+#[host_test(Root)]
 fn a_disk_without_any_room() {
-    if !is_root() {
-        eprintln!("skipped: containers need root");
-        return;
-    }
     let directory = tempfile::Builder::new().prefix("piecework-test-").tempdir().unwrap();
     // Too small for the store to take room for its log in advance.
     let disk = SmallDisk::new(directory.path().join("data"), "size=40m,mode=0700");
@@ -161,13 +150,10 @@ fn a_disk_without_any_room() {
 }
 
 /// Only a server that runs can make room.
-#[test]
+#[host_test(Root, Program("mke2fs"), KernelFile("/dev/loop-control"))]
 fn a_server_that_was_killed_starts_on_a_full_disk() {
     let directory = tempfile::Builder::new().prefix("piecework-test-").tempdir().unwrap();
-    let Some(disk) = is_root().then(|| SmallDisk::ext4(directory.path().join("data"), "200m")).flatten() else {
-        eprintln!("skipped: a disk of its own needs root and a loop device");
-        return;
-    };
+    let disk = SmallDisk::ext4(directory.path().join("data"), "200m");
     let mut server = Server::start_in(&disk.0, &[]);
     let k = Kubectl::new(&newest_kubectl(), &server, "restart");
     k.ok(&["create", "configmap", "old"]);
@@ -188,12 +174,8 @@ fn a_server_that_was_killed_starts_on_a_full_disk() {
 
 /// A Pod that starts processes without end gets nine tenths of the machine's numbers at most, and is evicted; its neighbour stays. Only the
 /// server is told that there are so few.
-#[test]
+#[host_test(Root)]
 fn a_pod_that_forks_without_end() {
-    if !is_root() {
-        eprintln!("skipped: containers need root");
-        return;
-    }
     let directory = tempfile::Builder::new().prefix("piecework-test-").tempdir().unwrap();
     let [data, told, mark] = ["data", "pid_max", "mark"].map(|name| directory.path().join(name));
     let load = fs::read_to_string("/proc/loadavg").unwrap();
@@ -244,12 +226,8 @@ impl Drop for Processes {
 }
 
 /// While somebody else has all process numbers, for longer than an idle thread lives, the server works with the threads that it has.
-#[test]
+#[host_test(Root)]
 fn no_thread_can_be_started() {
-    if !is_root() {
-        eprintln!("skipped: containers need root");
-        return;
-    }
     let processes = Processes::new();
     let mut server = Server::start();
     let k = Kubectl::new(&newest_kubectl(), &server, "no-thread");
@@ -272,12 +250,8 @@ fn no_thread_can_be_started() {
 }
 
 /// The machine's programs run without any image, change nothing, and see nothing of the server; without the flag they do not run.
-#[test]
+#[host_test(Root)]
 fn the_machine_as_an_image() {
-    if !is_root() {
-        eprintln!("skipped: containers need root");
-        return;
-    }
     let directory = tempfile::Builder::new().prefix("piecework-test-").tempdir_in("/var/tmp").unwrap();
     // Not below /var/tmp, which is hidden anyway.
     let data = tempfile::Builder::new().prefix("piecework-test-").tempdir_in("/var").unwrap();
@@ -323,12 +297,8 @@ fn the_machine_as_an_image() {
 }
 
 /// Beside dnsmasq, which listens on all addresses, and beside the node of another cluster.
-#[test]
+#[host_test(Root)]
 fn the_machine_has_a_resolver_and_routes() {
-    if !is_root() {
-        eprintln!("skipped: containers need root");
-        return;
-    }
     let directory = tempfile::Builder::new().prefix("piecework-test-").tempdir().unwrap();
     let data = directory.path().join("data");
     fixture::import_busybox(&data);

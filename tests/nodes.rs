@@ -20,16 +20,14 @@ use std::{
 use fixture::{Kubectl, Server, newest_kubectl, objects::object};
 use libtest_mimic::{Arguments, Trial};
 use machines::{Machine, SWITCH, await_end, make_token, processes_with};
+use piecework_harness::{Requirement, guard};
 
 fn main() {
     let arguments = Arguments::from_args();
-    let root = fixture::is_root();
-    if root && !arguments.list {
+    if Requirement::Root.is_met() && !arguments.list {
         // May have to download a package. Then, before there is a second thread:
         fixture::busybox_layout();
         machines::enter_own_network();
-    } else if !root {
-        eprintln!("skipped: tests/nodes.rs needs root, because containers do");
     }
     let trial = Trial::test("two_agents", || {
         two_agents();
@@ -39,7 +37,22 @@ fn main() {
         registries::private_registries();
         Ok(())
     });
-    libtest_mimic::run(&arguments, vec![trial.with_ignored_flag(!root), registries.with_ignored_flag(!root)]).exit();
+    libtest_mimic::run(
+        &arguments,
+        vec![
+            guard(trial, &[Requirement::Root]),
+            guard(
+                registries,
+                &[
+                    Requirement::Root,
+                    Requirement::Program("docker-registry"),
+                    Requirement::Program("openssl"),
+                    Requirement::Program("curl"),
+                ],
+            ),
+        ],
+    )
+    .exit();
 }
 
 /// An argument of a program of this test process only.

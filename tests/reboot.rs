@@ -27,6 +27,7 @@ use nix::{
     sys::signal::{Signal, kill},
     unistd::Pid,
 };
+use piecework_harness::{Requirement, guard};
 
 const ADDRESS: &str = "127.0.0.1:6443";
 /// `machine-shutdown` needs four seconds. `init-after-reboot` ignores SIGTERM and uses all of it.
@@ -42,7 +43,7 @@ fn main() {
             test(tempfile::Builder::new().prefix("piecework-test-").tempdir().unwrap().path());
             Ok(())
         };
-        Trial::test(name, run).with_ignored_flag(!fixture::is_root())
+        guard(Trial::test(name, run), &[Requirement::Root])
     };
     let trials = vec![
         trial("server", server),

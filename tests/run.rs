@@ -12,6 +12,7 @@ use std::{
 
 use fixture::{PIECEWORK, import_busybox, job, sharing, text};
 use nix::{sys::signal::Signal, unistd::Pid};
+use piecework_harness::{host_test, main};
 
 struct Place {
     directory: tempfile::TempDir,
@@ -19,7 +20,6 @@ struct Place {
 
 impl Place {
     fn new() -> Self {
-        assert!(fixture::is_root(), "containers need root");
         let directory = tempfile::tempdir().unwrap();
         import_busybox(directory.path());
         Self { directory }
@@ -66,14 +66,14 @@ impl Place {
     }
 }
 
-#[test]
+#[host_test(Root)]
 fn a_job_that_completes_exits_0_with_its_log() {
     let output = Place::new().run(&job("hello", "", "Never", "echo hello; echo there"));
     assert_eq!(output.status.code(), Some(0), "{}", text(&output));
     assert_eq!(String::from_utf8_lossy(&output.stdout), "hello\nthere\n", "{}", text(&output));
 }
 
-#[test]
+#[host_test(Root)]
 fn a_job_that_fails_exits_1_with_the_reason_and_the_last_lines() {
     let output = Place::new().run(&job("bad", "  backoffLimit: 0\n", "Never", "echo before; echo the last words >&2; exit 9"));
     assert_eq!(output.status.code(), Some(1), "{}", text(&output));
@@ -81,7 +81,7 @@ fn a_job_that_fails_exits_1_with_the_reason_and_the_last_lines() {
     assert!(said.contains("BackoffLimitExceeded") && said.contains("the last words"), "{said}");
 }
 
-#[test]
+#[host_test(Root)]
 fn a_run_that_is_restarted_at_once_is_printed_once() {
     let script = "if [ -e /v/ran ]; then echo second; else echo first; touch /v/ran; exit 1; fi";
     let volume = "        volumeMounts: [{name: v, mountPath: /v}]\n      volumes: [{name: v, emptyDir: {}}]\n";
@@ -91,7 +91,7 @@ fn a_run_that_is_restarted_at_once_is_printed_once() {
     assert_eq!(lines, ["first", "second"], "{}", text(&output));
 }
 
-#[test]
+#[host_test(Root)]
 fn a_volume_that_cannot_be_made_is_told() {
     let volume = "        volumeMounts: [{name: v, mountPath: /v}]\n      volumes: [{name: v, secret: {secretName: absent}}]\n";
     let output = Place::new().run(&(job("held", "  activeDeadlineSeconds: 5\n", "Never", "true") + volume));
@@ -99,7 +99,7 @@ fn a_volume_that_cannot_be_made_is_told() {
     assert!(said.lines().any(|line| line.contains("cannot start yet") && line.contains("absent")), "{said}");
 }
 
-#[test]
+#[host_test(Root)]
 fn a_refused_manifest_exits_2_with_the_field() {
     let place = Place::new();
     for (from, to, word) in [
@@ -115,12 +115,12 @@ fn a_refused_manifest_exits_2_with_the_field() {
     assert_eq!(output.status.code(), Some(2), "{}", text(&output));
 }
 
-#[test]
+#[host_test(Root)]
 fn ctrl_c_deletes_the_job_and_exits_130() {
     an_interrupt_deletes_the_job_and_exits_130(Signal::SIGINT);
 }
 
-#[test]
+#[host_test(Root)]
 fn a_closed_terminal_deletes_the_job_and_exits_130() {
     an_interrupt_deletes_the_job_and_exits_130(Signal::SIGHUP);
 }
@@ -164,7 +164,7 @@ fn unread(place: &Place, bytes: u64, after: &str) -> Child {
     child
 }
 
-#[test]
+#[host_test(Root)]
 fn more_output_than_a_log_holds_waits_for_its_reader() {
     let (place, bytes) = (Place::new(), 160 << 20);
     let mut child = unread(&place, bytes, "true");
@@ -172,7 +172,7 @@ fn more_output_than_a_log_holds_waits_for_its_reader() {
     assert_eq!((child.wait().unwrap().code(), read), (Some(0), bytes));
 }
 
-#[test]
+#[host_test(Root)]
 fn a_run_whose_output_nobody_reads_can_be_interrupted() {
     let place = Place::new();
     let mut child = unread(&place, 16 << 20, "exec sleep 1000");
@@ -182,7 +182,7 @@ fn a_run_whose_output_nobody_reads_can_be_interrupted() {
 }
 
 /// As below `nohup`.
-#[test]
+#[host_test(Root)]
 fn an_ignored_hangup_interrupts_nothing() {
     let place = Place::new();
     let manifest = job("steady", "", "Never", "echo started; sleep 1; echo done");
@@ -196,7 +196,7 @@ fn an_ignored_hangup_interrupts_nothing() {
 }
 
 /// A run that was killed leaves its container running; the next run ends it and removes everything of it.
-#[test]
+#[host_test(Root)]
 fn the_next_run_collects_a_killed_one() {
     let place = Place::new();
     let mut child = place
@@ -214,7 +214,7 @@ fn the_next_run_collects_a_killed_one() {
     assert_eq!((output.status.code(), &*String::from_utf8_lossy(&output.stdout)), (Some(0), "next\n"), "{}", text(&output));
 }
 
-#[test]
+#[host_test(Root)]
 fn real_containers_are_measured_and_nothing_of_them_is_left() {
     let place = Place::new();
     for image in ["busybox", "piecework.dev/host"] {
@@ -226,7 +226,7 @@ fn real_containers_are_measured_and_nothing_of_them_is_left() {
     }
 }
 
-#[test]
+#[host_test(Root)]
 fn nor_is_anything_left_of_a_measurement_that_is_interrupted() {
     let directory = tempfile::tempdir().unwrap();
     let mut command = Command::new(PIECEWORK);

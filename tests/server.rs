@@ -13,6 +13,7 @@ use std::{
 };
 
 use fixture::{Kubectl, PIECEWORK, Server, import_busybox, job, newest_kubectl, sharing, text};
+use piecework_harness::{host_test, main};
 use piecework_runtime::linux::checksummed;
 
 /// Runs a server that must refuse to start; returns its one line.
@@ -42,7 +43,7 @@ fn reachable_by_all() -> tempfile::TempDir {
     directory
 }
 
-#[test]
+#[host_test(Root)]
 fn a_port_in_use_is_one_line() {
     let taken = TcpListener::bind("127.0.0.1:0").unwrap();
     let directory = tempfile::tempdir().unwrap();
@@ -51,7 +52,7 @@ fn a_port_in_use_is_one_line() {
     assert!(said.contains(&address) && said.contains("in use") && said.contains("--listen"), "{said}");
 }
 
-#[test]
+#[host_test(Root)]
 fn an_unusable_data_directory_is_one_line() {
     let directory = tempfile::tempdir().unwrap();
     let file = directory.path().join("file");
@@ -62,7 +63,7 @@ fn an_unusable_data_directory_is_one_line() {
     assert!(said.contains("--data-dir"), "{said}");
 }
 
-#[test]
+#[host_test]
 fn a_store_of_a_newer_version_is_one_line_and_stays_as_it_is() {
     let directory = tempfile::tempdir().unwrap();
     let data = directory.path().join("data");
@@ -77,7 +78,7 @@ fn a_store_of_a_newer_version_is_one_line_and_stays_as_it_is() {
     assert!(fs::read(&file).unwrap() == bytes);
 }
 
-#[test]
+#[host_test(Root)]
 fn a_read_only_data_directory_is_one_line() {
     let directory = tempfile::tempdir().unwrap();
     let data = directory.path().join("data");
@@ -89,7 +90,7 @@ fn a_read_only_data_directory_is_one_line() {
     assert!(said.contains("Read-only file system") && said.contains(data.to_str().unwrap()), "{said}");
 }
 
-#[test]
+#[host_test]
 fn a_data_directory_in_use_is_one_line() {
     let directory = tempfile::tempdir().unwrap();
     let data = directory.path().join("data");
@@ -98,7 +99,7 @@ fn a_data_directory_in_use_is_one_line() {
     assert!(said.contains("in use by another server"), "{said}");
 }
 
-#[test]
+#[host_test(Root)]
 fn the_pods_of_a_directory_stay_those_of_its_node() {
     let directory = tempfile::tempdir().unwrap();
     let data = directory.path().join("data");
@@ -117,9 +118,8 @@ fn the_pods_of_a_directory_stay_those_of_its_node() {
     assert_eq!(Kubectl::new(&newest_kubectl(), &server, "default").ok(&["logs", "job/done"]), "kept\n");
 }
 
-#[test]
+#[host_test(Root)]
 fn missing_privileges_are_one_line() {
-    assert!(fixture::is_root(), "this test drops privileges: run it as root");
     let directory = reachable_by_all();
     let data = directory.path().join("data");
     // Containers need no root any more (tests/without_root.rs); other people's networks do.
@@ -129,7 +129,7 @@ fn missing_privileges_are_one_line() {
 }
 
 /// In a company's shell, where the web is behind a proxy, and with a list of kubeconfigs of which one is missing.
-#[test]
+#[host_test]
 fn the_verbs_find_their_server() {
     let directory = tempfile::tempdir().unwrap();
     let server = Server::start_in(&directory.path().join("data"), &["--no-agent"]);
@@ -143,7 +143,7 @@ fn the_verbs_find_their_server() {
 }
 
 /// The server says "come back in a second" for ever, and its user has to hear why.
-#[test]
+#[host_test]
 fn the_verbs_tell_of_a_full_store() {
     let directory = tempfile::tempdir().unwrap();
     let server = Server::start_in(&directory.path().join("data"), &["--no-agent", "--no-controllers", "--store-limit=1Mi"]);
@@ -160,9 +160,8 @@ fn the_verbs_tell_of_a_full_store() {
 }
 
 /// Who has no home needs none, and hears which file is missing.
-#[test]
+#[host_test(Root)]
 fn a_missing_kubeconfig_is_named() {
-    assert!(fixture::is_root(), "this test drops privileges: run it as root");
     let programs = reachable_by_all();
     let program = programs.path().join("piecework");
     fixture::copy_program(&program);
@@ -172,7 +171,7 @@ fn a_missing_kubeconfig_is_named() {
     assert!(!output.status.success() && text(&output).contains("/nonexistent/kubeconfig"), "{}", text(&output));
 }
 
-#[test]
+#[host_test]
 fn a_full_disk_under_the_output_is_one_line() {
     let directory = tempfile::tempdir().unwrap();
     let data = directory.path().join("data");
@@ -188,7 +187,7 @@ fn a_full_disk_under_the_output_is_one_line() {
     assert!(backup.exists());
 }
 
-#[test]
+#[host_test]
 fn the_data_directory_and_the_kubeconfig_are_private() {
     let directory = tempfile::tempdir().unwrap();
     let data = directory.path().join("data");
@@ -204,7 +203,7 @@ fn the_data_directory_and_the_kubeconfig_are_private() {
     }
 }
 
-#[test]
+#[host_test]
 fn only_known_certificates_get_in() {
     let directory = tempfile::tempdir().unwrap();
     let server = Server::start_in(&directory.path().join("data"), &["--no-agent"]);
@@ -243,7 +242,7 @@ fn only_known_certificates_get_in() {
 }
 
 /// `kill -9` while objects are created as fast as they can be: all that was acknowledged is there afterwards.
-#[test]
+#[host_test]
 fn a_crash_loses_no_acknowledged_write() {
     let directory = tempfile::tempdir().unwrap();
     let data = directory.path().join("data");
@@ -280,10 +279,9 @@ fn a_crash_loses_no_acknowledged_write() {
 /// An Indexed Job of `count` Pods that all run at once. Each leaves a line for every start, counts into its log until it is released, says
 /// so, and ends with a code of its own. The even ones are released while no server is there, the others when the next server has seen
 /// that only they still run.
-#[test]
+#[host_test(Root)]
 fn a_crash_under_two_hundred_containers_loses_nothing() {
     let count: usize = 200;
-    assert!(fixture::is_root(), "containers need root");
     let directory = tempfile::Builder::new().prefix("piecework-test-").tempdir().unwrap();
     let (data, shared) = (directory.path().join("data"), directory.path().join("shared"));
     fs::create_dir(&shared).unwrap();
@@ -352,9 +350,8 @@ fn reboot(server: &mut Server) {
     }
 }
 
-#[test]
+#[host_test(Root)]
 fn a_reboot_fails_pods_and_their_jobs_replace_them() {
-    assert!(fixture::is_root(), "containers need root");
     let directory = tempfile::Builder::new().prefix("piecework-test-").tempdir().unwrap();
     let (data, shared) = (directory.path().join("data"), directory.path().join("shared"));
     fs::create_dir(&shared).unwrap();
@@ -380,7 +377,7 @@ fn a_reboot_fails_pods_and_their_jobs_replace_them() {
     server.stop();
 }
 
-#[test]
+#[host_test]
 fn another_person_gets_in_with_rights_of_their_own() {
     let directory = tempfile::Builder::new().prefix("piecework-test-").tempdir().unwrap();
     let data = directory.path().join("data");

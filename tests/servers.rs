@@ -16,12 +16,13 @@ use std::{
 use etcd_certificates::certificates;
 use etcd_fixture::Etcd;
 use fixture::{Kubectl, PIECEWORK, Server, import_busybox, job, newest_kubectl, text};
+use piecework_harness::{host_test, main};
 
 fn store(etcd: &Etcd) -> String {
     format!("--store=etcd={}", etcd.urls().join(","))
 }
 
-#[test]
+#[host_test]
 fn an_etcd_that_is_away_is_one_line() {
     let directory = tempfile::tempdir().unwrap();
     let output = Command::new(PIECEWORK)
@@ -36,7 +37,7 @@ fn an_etcd_that_is_away_is_one_line() {
     assert!(said.contains("http://127.0.0.1:1") && said.contains("refused"), "{said}");
 }
 
-#[test]
+#[host_test(Program("etcd"))]
 fn etcd_with_client_certificates() {
     let directory = tempfile::tempdir().unwrap();
     let (tls, [ca, certificate, key]) = certificates(directory.path(), &["localhost", "127.0.0.1"]);
@@ -56,7 +57,7 @@ fn etcd_with_client_certificates() {
 
 /// Two servers, the leading one killed with -9 in the middle of a Job with real containers; a third one joins with a data directory of its
 /// own.
-#[test]
+#[host_test(Root, Program("etcd"))]
 fn the_leading_server_is_killed_and_each_completion_counts_once() {
     let directory = tempfile::tempdir().unwrap();
     let etcd = Etcd::start(1, None);
@@ -111,7 +112,7 @@ fn run(arguments: &[&str]) -> String {
 }
 
 /// Backup of a running server and restore; then to etcd and back. Resource versions only rise, and old credentials stay good.
-#[test]
+#[host_test(Program("etcd"))]
 fn state_is_kept_and_moved() {
     let directory = tempfile::tempdir().unwrap();
     let place = |name: &str| directory.path().join(name).display().to_string();
@@ -175,7 +176,7 @@ fn state_is_kept_and_moved() {
 }
 
 /// `piecework controllers` against a server without controllers, as a ServiceAccount with nothing but the rights of deploy/kubernetes.
-#[test]
+#[host_test(Root)]
 fn controllers_for_a_foreign_server_need_no_more_than_their_role() {
     let directory = tempfile::tempdir().unwrap();
     let data = directory.path().join("data");

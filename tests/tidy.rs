@@ -387,3 +387,21 @@ fn services_are_never_given_up() {
     assert!(seen >= 3, "only {seen} units were found");
     check("a service starts again however often it has failed", broken);
 }
+
+/// Without the built-in harness, rustc discards `#[test]` functions and does not warn.
+#[test]
+fn no_test_is_dropped_by_a_custom_harness() {
+    let is_test_attribute = |line: &str| ["#[test]", "#[tokio::test"].iter().any(|attribute| line.trim_start().starts_with(attribute));
+    let mut broken = Vec::new();
+    for (path, text) in sources() {
+        let Some((package, rest)) = path.to_str().unwrap().split_once("tests/") else { continue };
+        let Ok(manifest) = fs::read_to_string(root().join(package).join("Cargo.toml")) else { continue };
+        let target = rest.split(['/', '.']).next().unwrap();
+        let has_custom_harness = manifest.contains(&format!("name = \"{target}\"\nharness = false"));
+        let dropped = if has_custom_harness { text.lines().any(is_test_attribute) } else { text.contains("\n#[host_test") };
+        if dropped {
+            broken.push(path.display().to_string());
+        }
+    }
+    check("targets with `harness = false` use #[host_test], and all others #[test]", broken);
+}

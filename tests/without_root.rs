@@ -12,6 +12,7 @@ use std::{
 };
 
 use fixture::{Kubectl, Server, busybox_layout, job, newest_kubectl, text};
+use piecework_harness::{host_test, main};
 use tempfile::TempDir;
 
 /// `nobody`, whom every machine knows.
@@ -24,7 +25,6 @@ struct Place {
 impl Place {
     /// `ids`: what `/etc/subuid` says.
     fn new(ids: &str) -> Self {
-        assert!(fixture::is_root(), "becoming somebody else needs root");
         let directory = tempfile::Builder::new().prefix("piecework-test-").tempdir().unwrap();
         let path = directory.path();
         fs::set_permissions(path, fs::Permissions::from_mode(0o755)).unwrap();
@@ -145,7 +145,7 @@ impl Drop for Outside {
     }
 }
 
-#[test]
+#[host_test(Root, Program("newuidmap"), Program("slirp4netns"))]
 fn a_server_of_an_ordinary_user_and_its_containers() {
     let place = Place::new("nobody:200000:65536\n");
     let start = || Server::launch(place.piecework(&["server"]), &place.data(), "127.0.0.1:0", &[]);
@@ -185,7 +185,7 @@ fn a_server_of_an_ordinary_user_and_its_containers() {
     place.nothing_is_left();
 }
 
-#[test]
+#[host_test(Root, Program("newuidmap"), Program("slirp4netns"))]
 fn somebody_without_ids_has_containers_of_root() {
     let place = Place::new("");
     let output = place.run(&job("hello", "", "Never", "id -u; wc -l < /proc/self/uid_map"));
@@ -200,7 +200,7 @@ fn somebody_without_ids_has_containers_of_root() {
     place.nothing_is_left();
 }
 
-#[test]
+#[host_test(Root, Program("newuidmap"), Program("slirp4netns"))]
 fn a_service_of_an_ordinary_user_has_cgroups() {
     let place = Place::new("nobody:200000:65536\n");
     let delegated = Delegated::to(&place);
@@ -214,8 +214,7 @@ fn a_service_of_an_ordinary_user_has_cgroups() {
     place.nothing_is_left();
 }
 
-// requires: root, uidmap
-#[test]
+#[host_test(Root, Program("newuidmap"), Program("slirp4netns"))]
 fn rootless_containers_pass_the_container_cases() {
     let place = Place::new("nobody:200000:65536\n");
     let cases = fixture::repository().join("tests/cases/containers");

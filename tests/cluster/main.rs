@@ -27,6 +27,7 @@ mod sites;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use libtest_mimic::{Arguments, Trial};
+use piecework_harness::{Requirement, guard};
 use sites::Sites;
 use tokio::{runtime::Runtime, sync::watch};
 
@@ -35,13 +36,10 @@ const SCHEDULES: u64 = 6;
 
 fn main() {
     let mut arguments = Arguments::from_args();
-    let root = fixture::is_root();
-    if root && !arguments.list {
+    if Requirement::Root.is_met() && !arguments.list {
         // May have to download a package. Then, before there is a second thread:
         fixture::busybox_layout();
         machines::enter_own_network();
-    } else if !root {
-        eprintln!("skipped: tests/cluster needs root, because containers do");
     }
     // One cluster for all: its schedules follow each other.
     arguments.test_threads = Some(1);
@@ -55,7 +53,7 @@ fn main() {
                 stage.lock().unwrap_or_else(PoisonError::into_inner).get_or_insert_with(Stage::new).play(seed);
                 Ok(())
             });
-            trial.with_ignored_flag(!root)
+            guard(trial, &[Requirement::Root, Requirement::Program("etcd")])
         })
         .collect();
     let conclusion = libtest_mimic::run(&arguments, trials);

@@ -69,7 +69,6 @@ impl Drop for Registry {
     }
 }
 
-// requires: root, docker-registry, openssl, curl
 pub fn private_registries() {
     // Network namespaces are per thread, so this does not disturb the other trials.
     let trial = std::thread::spawn(|| {

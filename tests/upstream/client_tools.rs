@@ -12,7 +12,7 @@ use crate::{
     kubernetes::program,
 };
 
-pub fn trials(installed: bool) -> [Trial; 4] {
+pub fn trials() -> [Trial; 4] {
     let trial = |name: &str, check: fn(&Server, &Kubectl)| {
         let run = move || {
             let directory = tempfile::tempdir()?;
@@ -20,7 +20,7 @@ pub fn trials(installed: bool) -> [Trial; 4] {
             check(&server, &Kubectl::new(&program("kubectl"), &server, "default"));
             Ok(())
         };
-        Trial::test(format!("client tools: {name}"), run).with_ignored_flag(!installed)
+        Trial::test(format!("client tools: {name}"), run)
     };
     [
         trial("kubectl dumps the cluster", dump_cluster),

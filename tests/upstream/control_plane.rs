@@ -6,6 +6,7 @@ use std::{collections::BTreeSet, fs, path::Path, process::Command};
 
 use libtest_mimic::{Failed, Trial};
 use piecework_api::kinds;
+use piecework_harness::{Requirement, guard};
 use serde_json::Value;
 
 use crate::{
@@ -17,11 +18,13 @@ use crate::{
 const SCHEDULER: &str = "kube-scheduler";
 const MANAGER: &str = "kube-controller-manager";
 
-pub fn trials(installed: bool) -> [Trial; 2] {
+pub fn trials() -> [Trial; 2] {
     [
-        Trial::test("control plane: Kubernetes' scheduler and controllers complete an Indexed Job on our server", run_indexed_job)
-            .with_ignored_flag(!installed || !fixture::is_root()),
-        Trial::test("control plane: default roles match those of Kubernetes", compare_roles).with_ignored_flag(!installed),
+        guard(
+            Trial::test("control plane: Kubernetes' scheduler and controllers complete an Indexed Job on our server", run_indexed_job),
+            &[Requirement::Root],
+        ),
+        Trial::test("control plane: default roles match those of Kubernetes", compare_roles),
     ]
 }
 

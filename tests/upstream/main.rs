@@ -34,9 +34,9 @@ use std::{path::Path, process::Command};
 use etcd_fixture::Etcd;
 use kubernetes::Kubernetes;
 use libtest_mimic::{Arguments, Trial};
+use piecework_harness::{Requirement, guard};
 
 fn main() {
-    let is_possible = fixture::has_kubernetes();
     let trials = [
         trial("the same requests get the same answers", Kubernetes::start, answers::compare),
         trial("the same changes get the same answers", Kubernetes::without_controllers, changes::compare),
@@ -44,10 +44,13 @@ fn main() {
         trial("Jobs end the same with either server and either controller", Kubernetes::start, job_controller::compare),
         trial("our node agent works for upstream, in a measurement that spares clusters with nodes", Kubernetes::start, measure),
     ];
-    let mut trials = Vec::from(trials.map(|trial| trial.with_ignored_flag(!is_possible)));
-    trials.push(agent::trial().with_ignored_flag(!is_possible || !fixture::is_root()));
-    trials.extend(client_tools::trials(is_possible));
-    trials.extend(control_plane::trials(is_possible));
+    let mut trials = Vec::from(trials);
+    trials.push(guard(agent::trial(), &[Requirement::Root]));
+    trials.extend(client_tools::trials());
+    trials.extend(control_plane::trials());
+    let requirements =
+        [Requirement::Feature("Kubernetes and Helm (scripts/kubernetes)", fixture::has_kubernetes), Requirement::Program("etcd")];
+    let trials = trials.into_iter().map(|trial| guard(trial, &requirements)).collect();
     libtest_mimic::run(&Arguments::from_args(), trials).exit();
 }
 

@@ -142,11 +142,8 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "requires root"]
     fn the_machine_without_what_is_hidden() {
-        if !nix::unistd::geteuid().is_root() {
-            eprintln!("skipped: mounts need root");
-            return;
-        }
         let directory = tempfile::tempdir_in("/var/tmp").unwrap();
         let secret = tempfile::tempdir_in("/var").unwrap();
         fs::write(secret.path().join("key"), "secret").unwrap();
@@ -159,9 +156,7 @@ mod tests {
             let root = place.join("shown");
             fs::create_dir(&root).unwrap();
             let options = format!("lowerdir={}:{}", cover.display(), machine.display());
-            if mount(Some("overlay"), &root, Some("overlay"), MsFlags::MS_RDONLY, Some(options.as_str())).is_err() {
-                return eprintln!("skipped: no overlay can lie on this machine's root filesystem");
-            }
+            mount(Some("overlay"), &root, Some("overlay"), MsFlags::MS_RDONLY, Some(options.as_str())).unwrap();
             assert!(root.join("usr/bin/env").exists() && root.join("etc/passwd").exists());
             for empty in ["proc", "sys", "dev", "run", "tmp", "var/tmp", secret.path().strip_prefix("/").unwrap().to_str().unwrap()] {
                 assert_eq!(fs::read_dir(root.join(empty)).unwrap().count(), 0, "{empty}");

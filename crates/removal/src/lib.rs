@@ -271,11 +271,8 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "requires root"]
     fn what_is_mounted_below_keeps_its_content() {
-        if !nix::unistd::geteuid().is_root() {
-            eprintln!("skipped: mounts need root");
-            return;
-        }
         let root = tempfile::tempdir().unwrap();
         let root = fs::canonicalize(root.path()).unwrap();
         let at = |name: &str| root.join(name);

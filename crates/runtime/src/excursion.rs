@@ -59,11 +59,8 @@ mod tests {
     use super::*;
 
     #[test]
+    #[ignore = "requires root"]
     fn the_caller_is_where_it_was_whatever_the_work_does() {
-        if !nix::unistd::geteuid().is_root() {
-            eprintln!("skipped: namespaces need root");
-            return;
-        }
         let place = || ["net", "uts"].map(|kind| std::fs::read_link(format!("/proc/thread-self/ns/{kind}")).unwrap());
         let leave = || nix::sched::unshare(CloneFlags::CLONE_NEWNET | CloneFlags::CLONE_NEWUTS).map(|()| place()).unwrap();
         let home = place();

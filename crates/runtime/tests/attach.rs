@@ -5,8 +5,9 @@
 
 mod support;
 
+use piecework_harness::{host_test, main};
 use piecework_runtime::{ContainerSpec, ContainerState, Error, Output, Process, Runtime, linux::LinuxRuntime};
-use support::{Node, needs_root, options};
+use support::{Node, options};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 fn interactive(node: &Node, name: &str, script: &str) -> ContainerSpec {
@@ -33,9 +34,8 @@ async fn read_until(output: &mut Output, wanted: &str) -> String {
     seen
 }
 
-#[tokio::test]
+#[host_test(Root)]
 async fn input_ends_with_the_first_client_and_output_is_whole() {
-    needs_root!();
     let node = Node::new("attach");
     node.sandbox("p", false).await;
     let script = "cat; echo problem >&2; exit 3";
@@ -62,9 +62,8 @@ async fn input_ends_with_the_first_client_and_output_is_whole() {
     node.finish(&["p"]).await;
 }
 
-#[tokio::test]
+#[host_test(Root)]
 async fn a_client_that_leaves_closes_the_input_only_once() {
-    needs_root!();
     let node = Node::new("attach-leave");
     node.sandbox("p", false).await;
     let script = "while read line; do echo got $line; done; echo end of input";
@@ -88,9 +87,8 @@ async fn a_client_that_leaves_closes_the_input_only_once() {
     node.finish(&["p"]).await;
 }
 
-#[tokio::test]
+#[host_test(Root)]
 async fn what_a_client_wrote_before_it_left_arrives() {
-    needs_root!();
     let node = Node::new("attach-rest");
     node.sandbox("p", false).await;
     let spec = ContainerSpec { stdin_once: true, ..interactive(&node, "main", "read line; echo $line; wc -c") };
@@ -106,9 +104,8 @@ async fn what_a_client_wrote_before_it_left_arrives() {
     node.finish(&["p"]).await;
 }
 
-#[tokio::test]
+#[host_test(Root)]
 async fn a_terminal_has_a_size_and_outlives_the_agent() {
-    needs_root!();
     let node = Node::new("attach-terminal");
     node.sandbox("p", false).await;
     let script = "tty; echo $TERM; while read line; do echo \"<$line>\"; stty size; done";
@@ -138,9 +135,8 @@ async fn a_terminal_has_a_size_and_outlives_the_agent() {
     node.finish(&["p"]).await;
 }
 
-#[tokio::test]
+#[host_test(Root)]
 async fn who_reads_nothing_does_not_hold_up_the_others_input() {
-    needs_root!();
     let node = Node::new("attach-slow");
     node.sandbox("p", false).await;
     // Less than the shim queues for one client, more than the sockets hold.

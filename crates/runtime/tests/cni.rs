@@ -12,12 +12,13 @@ use std::{
     process::Command,
 };
 
+use piecework_harness::{host_test, main};
 use piecework_runtime::{
     Runtime,
     forwarding::{AddressRange, Delivery, Forwarding, Protocol, Virtual},
     linux::{LinuxRuntime, cni::Places},
 };
-use support::{Node, needs_root, options, sandbox};
+use support::{Node, options, sandbox};
 
 const PLUGINS: &str = "/usr/lib/cni";
 /// Answers one request after the other.
@@ -32,13 +33,8 @@ impl Drop for Bridge {
     }
 }
 
-#[tokio::test]
+#[host_test(Root, Program("/usr/lib/cni/bridge"))]
 async fn plugins_give_addresses_and_services_are_reached() {
-    needs_root!();
-    if !Path::new(PLUGINS).join("bridge").exists() {
-        eprintln!("skipped: the package containernetworking-plugins is not installed");
-        return;
-    }
     let directory = tempfile::tempdir().unwrap();
     let configurations = directory.path().join("net.d");
     fs::create_dir(&configurations).unwrap();

@@ -7,16 +7,16 @@ mod support;
 
 use std::{collections::BTreeMap, fs, path::Path};
 
+use piecework_harness::{host_test, main};
 use piecework_runtime::{Mount, Resources, Runtime, Seccomp};
-use support::{Node, needs_root, sandbox};
+use support::{Node, sandbox};
 
 fn fields(status: &str) -> BTreeMap<&str, &str> {
     status.lines().filter_map(|line| line.split_once(':')).map(|(key, value)| (key, value.trim())).collect()
 }
 
-#[tokio::test]
+#[host_test(Root)]
 async fn capabilities_seccomp_and_no_new_privileges() {
-    needs_root!();
     let node = Node::new("caps");
     node.sandbox("p", false).await;
     let own = fs::read_to_string("/proc/self/status").unwrap();
@@ -52,9 +52,8 @@ async fn capabilities_seccomp_and_no_new_privileges() {
     node.finish(&["p"]).await;
 }
 
-#[tokio::test]
+#[host_test(Root)]
 async fn a_program_has_the_capabilities_of_its_file_without_new_privileges() {
-    needs_root!();
     let node = Node::new("file-caps");
     node.sandbox("p", false).await;
     let program = node.root.join("cat");
@@ -72,15 +71,17 @@ async fn a_program_has_the_capabilities_of_its_file_without_new_privileges() {
     node.finish(&["p"]).await;
 }
 
-#[tokio::test]
+const LOGIN: &str = "/proc/thread-self/loginuid";
+
+/// Gives the calling thread the login UID of an interactive session. Returns false if the kernel
+/// does not allow changing it again.
+fn set_login_uid() -> bool {
+    ["1000", "4294967295", "1000"].into_iter().all(|uid| fs::write(LOGIN, uid).is_ok())
+}
+
+#[host_test(Root, Feature("a mutable login UID", || std::thread::spawn(set_login_uid).join().unwrap()))]
 async fn nobody_has_logged_in_inside() {
-    const LOGIN: &str = "/proc/thread-self/loginuid";
-    needs_root!();
-    // What this thread starts is then as if somebody had started the server by hand.
-    if !["1000", "4294967295", "1000"].into_iter().all(|login| fs::write(LOGIN, login).is_ok()) {
-        eprintln!("skipped: this machine does not let us say who has logged in");
-        return;
-    }
+    assert!(set_login_uid());
     let node = Node::new("login");
     node.sandbox("p", false).await;
     // As sshd and cron do it.
@@ -90,9 +91,8 @@ async fn nobody_has_logged_in_inside() {
     node.finish(&["p"]).await;
 }
 
-#[tokio::test]
+#[host_test(Root)]
 async fn refused_system_calls() {
-    needs_root!();
     let node = Node::new("calls");
     node.sandbox("p", false).await;
     let mut admin = node.container("p", "admin", &["sh", "-c", "mount -t tmpfs t /tmp && echo mounted; unshare -m true && echo unshared"]);
@@ -110,9 +110,8 @@ async fn refused_system_calls() {
     node.finish(&["p"]).await;
 }
 
-#[tokio::test]
+#[host_test(Root)]
 async fn any_user_can_open_its_output() {
-    needs_root!();
     let node = Node::new("stdio");
     node.sandbox("p", false).await;
     let mut spec = node.container(
@@ -128,9 +127,8 @@ async fn any_user_can_open_its_output() {
     node.finish(&["p"]).await;
 }
 
-#[tokio::test]
+#[host_test(Root)]
 async fn namespaces_and_paths() {
-    needs_root!();
     let node = Node::new("paths");
     node.sandbox("own", true).await;
     node.sandbox("host", false).await;
@@ -163,9 +161,8 @@ async fn namespaces_and_paths() {
     node.finish(&["own", "host"]).await;
 }
 
-#[tokio::test]
+#[host_test(Root)]
 async fn environment_user_directory_and_mounts() {
-    needs_root!();
     let node = Node::new("env");
     node.sandbox("p", false).await;
     let volume = node.root.join("volume");
@@ -210,9 +207,8 @@ async fn environment_user_directory_and_mounts() {
     node.finish(&["p"]).await;
 }
 
-#[tokio::test]
+#[host_test(Root)]
 async fn memory_and_process_limits() {
-    needs_root!();
     let node = Node::new("limits");
     node.sandbox("p", false).await;
     let mut spec = node.container("p", "oom", &["sh", "-c", "exec tail -c 200000000 /dev/zero"]);
@@ -254,9 +250,8 @@ async fn memory_and_process_limits() {
     node.finish(&["p", "q"]).await;
 }
 
-#[tokio::test]
+#[host_test(Root)]
 async fn an_oom_kill_under_the_pods_limit_ends_only_the_victims_container() {
-    needs_root!();
     let node = Node::new("oom-group");
     let mut pod = sandbox("p", false);
     (pod.resources.memory_limit_bytes, pod.share_memory, pod.share_processes) = (Some(64 << 20), true, true);
@@ -278,13 +273,8 @@ async fn an_oom_kill_under_the_pods_limit_ends_only_the_victims_container() {
     node.finish(&["p"]).await;
 }
 
-#[tokio::test]
+#[host_test(Root, Program("/usr/bin/perl"))]
 async fn ordinary_dynamic_programs_run_under_the_filter() {
-    needs_root!();
-    if !std::path::Path::new("/usr/bin/perl").exists() {
-        eprintln!("skipped: this machine has no perl to lend to a container");
-        return;
-    }
     let node = Node::new("dynamic");
     node.sandbox("p", true).await;
     let rows: &[(&str, &[&str], &str)] = &[
@@ -322,9 +312,8 @@ async fn ordinary_dynamic_programs_run_under_the_filter() {
     node.finish(&["p"]).await;
 }
 
-#[tokio::test]
+#[host_test(Root)]
 async fn higher_layers_cover_lower_ones_and_stay_unchanged() {
-    needs_root!();
     let node = Node::new("layers");
     node.sandbox("p", false).await;
     let mut spec = node.container("p", "layers", &["sh", "-c", "cat /etc/n /n0 /n39; echo changed > /etc/n; rm /n0; cat /etc/n"]);
@@ -343,9 +332,8 @@ async fn higher_layers_cover_lower_ones_and_stay_unchanged() {
     node.finish(&["p"]).await;
 }
 
-#[tokio::test]
+#[host_test(Root)]
 async fn a_container_is_in_its_cgroups_and_its_shim_is_not() {
-    needs_root!();
     let node = Node::new("cgroups");
     node.sandbox("p", false).await;
     let spec = node.container("p", "c", &["sleep", "1000"]);

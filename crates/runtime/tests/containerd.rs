@@ -14,7 +14,8 @@ use std::{
     process::{Child, Command, Stdio},
 };
 
-use support::{Node, busybox, needs_root};
+use piecework_harness::{host_test, main};
+use support::{Node, busybox};
 
 /// Prints `FACT key = value` lines.
 const SCRIPT: &str = r#"
@@ -127,14 +128,8 @@ impl Drop for Containerd {
     }
 }
 
-#[tokio::test]
+#[host_test(Root, Program("containerd"), Program("ctr"))]
 async fn confinement_is_what_containerd_gives() {
-    needs_root!();
-    let there = |program: &str| ["/usr/bin", "/usr/local/bin"].iter().any(|directory| Path::new(directory).join(program).exists());
-    if !there("containerd") || !there("ctr") {
-        eprintln!("skipped: containerd is not installed");
-        return;
-    }
     let node = Node::new("containerd");
     node.sandbox("p", true).await;
     let (exit, ours) = node.shell("p", "facts", SCRIPT).await;

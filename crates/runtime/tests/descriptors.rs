@@ -9,12 +9,12 @@ mod support;
 use std::fs::File;
 
 use nix::sys::resource::{Resource::RLIMIT_NOFILE, getrlimit, setrlimit};
+use piecework_harness::{host_test, main};
 use piecework_runtime::{ContainerState, Runtime};
-use support::{Node, needs_root};
+use support::Node;
 
-#[tokio::test]
+#[host_test(Root)]
 async fn a_container_that_cannot_be_looked_at_is_not_lost() {
-    needs_root!();
     let node = Node::new("descriptors");
     node.sandbox("p", true).await;
     let spec = node.container("p", "long", &["sleep", "1000"]);

@@ -19,8 +19,9 @@ use std::{
 };
 
 use nix::sched::{CloneFlags, setns, unshare};
+use piecework_harness::host_test;
 use piecework_runtime::{ContainerSpec, ContainerState, ExecSpec, Mount, Process, Resources, Runtime, SandboxSpec};
-use support::{Node, needs_root, unable};
+use support::Node;
 use tokio::io::AsyncReadExt;
 
 /// Set inside containers: the directory of the machine that holds the file `marker`, which no container may reach.
@@ -172,7 +173,7 @@ const AS_ROOT: &[Attempt] = &[
 /// From a container of an ordinary user.
 const AS_USER: &[Attempt] = &[
     ("setuid program of a volume", || {
-        let output = std::process::Command::new("/volume/become-root").args(["--exact", "effective_user", "--nocapture"]).output()?;
+        let output = std::process::Command::new("/volume/become-root").arg("--print-euid").output()?;
         if String::from_utf8_lossy(&output.stdout).contains("EUID 0") { Ok(()) } else { Err(io::Error::other("stays who it was")) }
     }),
     ("another user's memory", || {
@@ -234,19 +235,17 @@ fn shim() -> i32 {
     unsafe { libc::getppid() }
 }
 
-/// Not a test by itself: says who it is to `AS_USER`.
-#[test]
-fn effective_user() {
-    // SAFETY: plain system call.
-    println!("EUID {}", unsafe { libc::geteuid() });
+fn main() {
+    match std::env::args().nth(1).as_deref() {
+        Some("--print-euid") => println!("EUID {}", nix::unistd::geteuid()),
+        Some("--attempt-escapes") => attempt_escapes(),
+        _ => piecework_harness::main(),
+    }
 }
 
-/// Not a test by itself: the program of the containers below.
-#[test]
-fn attempts_from_inside() {
-    if std::env::var(OUTSIDE).is_err() {
-        return;
-    }
+/// The entry point of the containers below.
+fn attempt_escapes() {
+    assert!(std::env::var_os(OUTSIDE).is_some(), "this mode must only run in a test container");
     let attempts = match std::env::var("RUNTIME_TEST_AS").as_deref() {
         Ok("user") => AS_USER,
         Ok("neighbour") => AS_NEIGHBOUR,
@@ -267,7 +266,7 @@ fn prober(node: &Node, sandbox: &str, name: &str, volume: &Path) -> ContainerSpe
     let outside = node.root.join("outside");
     fs::create_dir_all(&outside).unwrap();
     fs::write(outside.join("marker"), "secret").unwrap();
-    let mut spec = node.container(sandbox, name, &["/prober", "--exact", "attempts_from_inside", "--nocapture", "--test-threads=1"]);
+    let mut spec = node.container(sandbox, name, &["/prober", "--attempt-escapes"]);
     spec.env = vec![(OUTSIDE.into(), outside.display().to_string())];
     let libraries = ["/usr/lib", "/lib", "/lib64"].into_iter().filter(|path| Path::new(path).exists());
     let mount = |source: &Path, target: &str| Mount { source: source.into(), target: target.into(), ..Mount::default() };
@@ -283,9 +282,8 @@ fn tried(log: &str) -> BTreeMap<String, String> {
     lines.map(|(name, outcome)| (name.to_owned(), outcome.to_owned())).collect()
 }
 
-#[tokio::test]
+#[host_test(Root)]
 async fn every_known_way_out_is_blocked() {
-    needs_root!();
     let node = Node::new("escapes");
     node.sandbox("p", true).await;
     let volume = node.root.join("volume");
@@ -310,7 +308,6 @@ async fn every_known_way_out_is_blocked() {
         assert_eq!(outcomes.len(), names.len(), "{exit:?} {log}");
         let escaped: Vec<_> = outcomes.iter().filter(|(_, outcome)| *outcome == "ESCAPED").collect();
         assert!(escaped.is_empty(), "{escaped:?}");
-        println!("{outcomes:#?}");
     }
     assert!(AS_ROOT.len() + AS_USER.len() + AS_NEIGHBOUR.len() >= 25);
     node.finish(&["p", "h"]).await;
@@ -320,9 +317,8 @@ async fn every_known_way_out_is_blocked() {
 const DESCRIPTORS: std::ops::Range<usize> = 3..64;
 
 /// The kernel's own links lead to whatever a process has open, out of any root (CVE-2024-21626).
-#[tokio::test]
+#[host_test(Root)]
 async fn links_of_the_kernel_lead_nowhere() {
-    needs_root!();
     let node = Node::new("links");
     node.sandbox("p", false).await;
     let [outside, volume, layer] = ["outside", "volume", "links"].map(|name| node.root.join(name));
@@ -381,9 +377,8 @@ async fn links_of_the_kernel_lead_nowhere() {
 }
 
 /// Any node can be made, and only the usual devices be opened with one: by a container's first program and by those that come later.
-#[tokio::test]
+#[host_test(Root)]
 async fn device_nodes_open_the_usual_devices_only() {
-    needs_root!();
     let node = Node::new("devices");
     node.sandbox("p", false).await;
     // The numbers of /dev/null, two first disks, /dev/kmsg. Without a rule against it, a missing disk would be `No such device`.
@@ -409,25 +404,20 @@ async fn device_nodes_open_the_usual_devices_only() {
 
 /// There the shim has an open directory of the machine's cgroups, and a program guards devices. A machine with version 1 shows version 2
 /// alone to a process of its own.
-#[test]
+#[host_test(Root, Feature("a cgroup v1 host", || !Path::new("/sys/fs/cgroup/cgroup.controllers").exists()))]
 fn the_same_with_cgroups_of_version_2() {
-    if unable().is_some() || Path::new("/sys/fs/cgroup/cgroup.controllers").exists() {
-        eprintln!("skipped: this machine cannot, or has no other");
-        return;
-    }
     let script = r#"umount -l /sys/fs/cgroup && mount -t cgroup2 none /sys/fs/cgroup && exec "$0" "$@""#;
     let mut command = std::process::Command::new("unshare");
     command.args(["--mount", "--propagation", "private", "sh", "-c", script]).arg(std::env::current_exe().unwrap());
     let tests = ["links_of_the_kernel_lead_nowhere", "device_nodes_open_the_usual_devices_only"];
     let output = command.args(tests).args(["--exact", "--nocapture"]).output().unwrap();
     let text = [output.stdout, output.stderr].map(|bytes| String::from_utf8_lossy(&bytes).into_owned()).concat();
-    assert!(output.status.success() && text.contains("2 passed") && !text.contains("skipped"), "{text}");
+    assert!(output.status.success() && text.contains("2 passed"), "{text}");
 }
 
 /// Before its filter is installed a process may do what the Pod's containers may not.
-#[tokio::test]
+#[host_test(Root)]
 async fn nobody_is_taken_over_while_it_starts() {
-    needs_root!();
     let node = Node::new("siblings");
     node.runtime.create_sandbox(&SandboxSpec { share_processes: true, ..support::sandbox("p", false) }).await.unwrap();
     let volume = node.root.join("volume");
@@ -446,9 +436,8 @@ async fn nobody_is_taken_over_while_it_starts() {
 }
 
 /// What cannot be forbidden is bounded.
-#[tokio::test]
+#[host_test(Root)]
 async fn bombs_are_bounded() {
-    needs_root!();
     let node = Node::new("bombs");
     node.sandbox("p", false).await;
     let limits = Resources { memory_limit_bytes: Some(32 << 20), pids_limit: Some(16), ..Resources::default() };
@@ -484,9 +473,8 @@ fn shim_of(node: &Node, spec: &ContainerSpec) -> PathBuf {
 }
 
 /// The shim's program cannot be written to, not even by root of the machine through `/proc`: it was started from a read-only mount.
-#[tokio::test]
+#[host_test(Root)]
 async fn the_program_behind_a_shim_is_read_only() {
-    needs_root!();
     let node = Node::new("sealed");
     node.sandbox("p", false).await;
     let spec = node.container("p", "c", &["sleep", "100000"]);
@@ -498,9 +486,8 @@ async fn the_program_behind_a_shim_is_read_only() {
 }
 
 /// What containers mount stays in their copies of the mount namespace that they all begin with (ADR 0035).
-#[tokio::test]
+#[host_test(Root)]
 async fn the_namespace_that_containers_begin_with_stays_empty() {
-    needs_root!();
     let node = Node::new("empty");
     node.sandbox("p", false).await;
     let spec = node.container("p", "c", &["sleep", "100000"]);
@@ -520,9 +507,8 @@ async fn the_namespace_that_containers_begin_with_stays_empty() {
 }
 
 /// In a process namespace that containers share, the one that holds it gives nothing away.
-#[tokio::test]
+#[host_test(Root)]
 async fn shared_process_namespaces_lead_nowhere() {
-    needs_root!();
     let node = Node::new("shared");
     let spec = SandboxSpec { share_processes: true, ..support::sandbox("p", false) };
     node.runtime.create_sandbox(&spec).await.unwrap();

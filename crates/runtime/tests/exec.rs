@@ -5,8 +5,9 @@
 
 mod support;
 
+use piecework_harness::{host_test, main};
 use piecework_runtime::{Error, ExecSpec, Process, Runtime};
-use support::{Node, needs_root};
+use support::Node;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 fn words(words: &[&str]) -> Vec<String> {
@@ -28,9 +29,8 @@ async fn run(node: &Node, id: &str, args: &[&str]) -> (i32, String, String) {
     (code.unwrap(), out, err)
 }
 
-#[tokio::test]
+#[host_test(Root)]
 async fn a_program_is_confined_as_its_container() {
-    needs_root!();
     let node = Node::new("exec");
     node.sandbox("p", true).await;
     let rights =
@@ -57,9 +57,8 @@ async fn a_program_is_confined_as_its_container() {
     node.finish(&["p"]).await;
 }
 
-#[tokio::test]
+#[host_test(Root)]
 async fn streams_codes_and_refusals() {
-    needs_root!();
     let node = Node::new("exec-streams");
     node.sandbox("p", false).await;
     let spec = node.container("p", "main", &["sleep", "100000"]);
@@ -89,9 +88,8 @@ async fn streams_codes_and_refusals() {
     node.finish(&["p"]).await;
 }
 
-#[tokio::test]
+#[host_test(Root)]
 async fn a_program_ends_with_its_container() {
-    needs_root!();
     let node = Node::new("exec-end");
     node.sandbox("p", false).await;
     let spec = node.container("p", "main", &["sleep", "100000"]);
@@ -102,9 +100,8 @@ async fn a_program_ends_with_its_container() {
     node.finish(&["p"]).await;
 }
 
-#[tokio::test]
+#[host_test(Root)]
 async fn a_program_that_nobody_waits_for_may_end() {
-    needs_root!();
     let node = Node::new("exec-caller");
     node.sandbox("p", false).await;
     let spec = node.container("p", "main", &["sleep", "100000"]);
@@ -120,9 +117,8 @@ async fn a_program_that_nobody_waits_for_may_end() {
     node.finish(&["p"]).await;
 }
 
-#[tokio::test]
+#[host_test(Root)]
 async fn a_terminal_has_a_size_and_hangs_up() {
-    needs_root!();
     let node = Node::new("exec-terminal");
     node.sandbox("p", false).await;
     let spec = node.container("p", "main", &["sleep", "100000"]);
@@ -152,9 +148,8 @@ async fn a_terminal_has_a_size_and_hangs_up() {
     node.finish(&["p"]).await;
 }
 
-#[tokio::test]
+#[host_test(Root)]
 async fn connections_into_a_sandbox() {
-    needs_root!();
     let node = Node::new("dial");
     node.sandbox("p", true).await;
     let spec = node.container("p", "main", &["nc", "-ll", "-p", "8080", "-e", "cat"]);

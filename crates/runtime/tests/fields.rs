@@ -7,12 +7,12 @@ mod support;
 
 use std::{fs, path::Path, process::Command};
 
+use piecework_harness::{host_test, main};
 use piecework_runtime::{Mount, Propagation, Rlimit, Runtime, SandboxSpec, Seccomp};
-use support::{Node, needs_root, sandbox};
+use support::{Node, sandbox};
 
-#[tokio::test]
+#[host_test(Root)]
 async fn sandboxes() {
-    needs_root!();
     let node = Node::new("surroundings");
     let namespace = |kind: &str| fs::read_link(format!("/proc/self/ns/{kind}")).unwrap().display().to_string();
     let spec = SandboxSpec {
@@ -52,9 +52,8 @@ async fn sandboxes() {
     node.finish(&["own", "plain", "host"]).await;
 }
 
-#[tokio::test]
+#[host_test(Root)]
 async fn memory_that_a_pod_shares() {
-    needs_root!();
     let node = Node::new("shared-memory");
     for (id, share_memory, found) in [("one", true, "left\n"), ("each", false, "nothing\n")] {
         node.runtime.create_sandbox(&SandboxSpec { share_memory, ..sandbox(id, true) }).await.unwrap();
@@ -67,9 +66,8 @@ async fn memory_that_a_pod_shares() {
     node.finish(&["one", "each"]).await;
 }
 
-#[tokio::test]
+#[host_test(Root)]
 async fn privileges() {
-    needs_root!();
     let node = Node::new("privileges");
     node.sandbox("p", false).await;
     let status = "grep -E '^(CapBnd|NoNewPrivs|Seccomp):' /proc/self/status | tr '\\t' ' '";
@@ -116,9 +114,8 @@ async fn privileges() {
     node.finish(&["p"]).await;
 }
 
-#[tokio::test]
+#[host_test(Root)]
 async fn a_read_only_root_has_writable_volumes_of_the_image() {
-    needs_root!();
     let node = Node::new("image-volumes");
     node.sandbox("p", false).await;
     let script = "touch /home/x /new/dir/y && ls /home /new/dir; touch /z || echo no; touch /proc/sys/kernel/x || echo nor; id -u";
@@ -134,9 +131,8 @@ async fn a_read_only_root_has_writable_volumes_of_the_image() {
     node.finish(&["p"]).await;
 }
 
-#[tokio::test]
+#[host_test(Root)]
 async fn an_image_volume_is_an_exact_private_copy() {
-    needs_root!();
     let node = Node::new("volume-copy");
     let layer = node.root.join("layer");
     fs::create_dir_all(layer.join("v")).unwrap();
@@ -163,9 +159,8 @@ async fn an_image_volume_is_an_exact_private_copy() {
     node.finish(&[]).await;
 }
 
-#[tokio::test]
+#[host_test(Root)]
 async fn users_come_from_the_image_even_if_a_volume_hides_them() {
-    needs_root!();
     let node = Node::new("hidden-users");
     node.sandbox("p", false).await;
     let etc = node.root.join("etc");
@@ -184,9 +179,8 @@ async fn users_come_from_the_image_even_if_a_volume_hides_them() {
     node.finish(&["p"]).await;
 }
 
-#[tokio::test]
+#[host_test(Root)]
 async fn seccomp_profiles_from_files() {
-    needs_root!();
     let node = Node::new("profiles");
     node.sandbox("p", false).await;
     let profile = node.root.join("profile.json");
@@ -217,9 +211,8 @@ fn run(command: &str) {
     assert!(Command::new("sh").args(["-c", command]).status().unwrap().success(), "{command}");
 }
 
-#[tokio::test]
+#[host_test(Root)]
 async fn mounts() {
-    needs_root!();
     let node = Node::new("mounts");
     node.sandbox("p", false).await;
     let volume = node.root.join("volume");

@@ -14,11 +14,12 @@ use std::{
     sync::Arc,
 };
 
+use piecework_harness::host_test;
 use piecework_runtime::{
     ContainerSpec, ContainerState, Mount, Runtime, SandboxSpec,
     linux::{LinuxRuntime, directories::Directories, records},
 };
-use support::{Node, container, needs_root, options, sandbox, traces};
+use support::{Node, container, options, sandbox, traces};
 
 const STAND_IN: &str = "RUNTIME_TEST_LEAKS_ROOT";
 /// Pods at a time.
@@ -32,9 +33,9 @@ fn descriptors() -> usize {
     fs::read_dir("/proc/self/fd").unwrap().count()
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[host_test(Root)]
+#[tokio::main]
 async fn pods_that_come_and_go_leave_nothing() {
-    needs_root!();
     let node = Arc::new(Node::new("leaks"));
     // What is made once: the spawner, the bridge, the runtime's own descriptors.
     node.sandbox("first", true).await;
@@ -83,11 +84,16 @@ fn pod(index: usize) -> String {
     format!("p{}", index / 4)
 }
 
-/// Not a test by itself: the agent that the test below kills.
-#[tokio::test(flavor = "multi_thread")]
-async fn agent_stand_in() {
-    let Ok(root) = std::env::var(STAND_IN) else { return };
-    let root = PathBuf::from(root);
+fn main() {
+    match std::env::var_os(STAND_IN) {
+        Some(root) => run_agent(root.into()),
+        None => piecework_harness::main(),
+    }
+}
+
+/// The child process that the tests kill: starts containers, then waits forever.
+#[tokio::main]
+async fn run_agent(root: PathBuf) {
     let runtime = LinuxRuntime::open(options(&root)).unwrap();
     let mut tasks = Vec::new();
     for index in 0..number("RUNTIME_TEST_CONTAINERS", 20) {
@@ -104,9 +110,9 @@ async fn agent_stand_in() {
     std::future::pending::<()>().await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[host_test(Root)]
+#[tokio::main]
 async fn containers_outlive_an_agent_that_is_killed() {
-    needs_root!();
     let count = number("RUNTIME_TEST_CONTAINERS", 20);
     let root = PathBuf::from(format!("/tmp/runtime/outlive-{}", std::process::id()));
     fs::create_dir_all(root.join("logs")).unwrap();
@@ -116,12 +122,7 @@ async fn containers_outlive_an_agent_that_is_killed() {
         let pipe = root.join(format!("volume/pipe-{index}"));
         nix::unistd::mkfifo(&pipe, nix::sys::stat::Mode::from_bits_truncate(0o600)).unwrap();
     }
-    let mut agent = Command::new(std::env::current_exe().unwrap())
-        .args(["--exact", "agent_stand_in", "--nocapture"])
-        .env(STAND_IN, &root)
-        .stdout(Stdio::piped())
-        .spawn()
-        .unwrap();
+    let mut agent = Command::new(std::env::current_exe().unwrap()).env(STAND_IN, &root).stdout(Stdio::piped()).spawn().unwrap();
     let started = BufReader::new(agent.stdout.take().unwrap()).lines().any(|line| line.unwrap() == "STARTED");
     agent.kill().unwrap();
     agent.wait().unwrap();
@@ -150,9 +151,8 @@ async fn containers_outlive_an_agent_that_is_killed() {
 }
 
 /// More than may await clearing are in line for the only thread before the one who clears.
-#[test]
+#[host_test(Root)]
 fn many_removals_at_once_leave_a_thread_for_clearing() {
-    needs_root!();
     tokio::runtime::Builder::new_current_thread().max_blocking_threads(1).enable_all().build().unwrap().block_on(async {
         let (node, ids) = (Node::new("crowd"), Vec::from_iter((0..260).map(|number| format!("p{number}"))));
         for id in &ids {
@@ -177,9 +177,8 @@ fn many_removals_at_once_leave_a_thread_for_clearing() {
     });
 }
 
-#[tokio::test]
+#[host_test(Root)]
 async fn a_creation_that_cannot_be_undone_keeps_no_address() {
-    needs_root!();
     let node = Node::new("not-undone");
     // For the filesystem that sandboxes lie in.
     node.sandbox("other", false).await;

@@ -8,6 +8,7 @@ mod support;
 use std::{fs, path::PathBuf, sync::Arc};
 
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
+use piecework_harness::{host_test, main};
 use piecework_runtime::{
     ContainerSpec, ContainerState, Error, ExecSpec, Mount, Runtime, SandboxSpec,
     linux::{
@@ -17,11 +18,10 @@ use piecework_runtime::{
         records::{self, Claim},
     },
 };
-use support::{Node, exited, needs_root, options};
+use support::{Node, exited, options};
 
-#[tokio::test]
+#[host_test(Root)]
 async fn exit_codes_and_output() {
-    needs_root!();
     let node = Node::new("exit");
     node.sandbox("p", false).await;
     let (exit, log) = node.shell("p", "three", "echo out; echo err >&2; exit 3").await;
@@ -43,9 +43,8 @@ fn shim_of(node: &Node, spec: &ContainerSpec) -> ProcessIdentity {
     shim
 }
 
-#[tokio::test]
+#[host_test(Root)]
 async fn a_shim_serves_again_and_is_then_no_longer_that_of_the_first() {
-    needs_root!();
     let node = Node::new("shims");
     node.sandbox("first", false).await;
     node.sandbox("later", false).await;
@@ -78,9 +77,8 @@ async fn a_shim_serves_again_and_is_then_no_longer_that_of_the_first() {
 }
 
 /// The shim stands still until its child has a program: nothing may keep the child from getting there, or from ending.
-#[tokio::test]
+#[host_test(Root)]
 async fn a_start_that_fails_holds_no_shim() {
-    needs_root!();
     let node = Node::new("failed-starts");
     node.sandbox("p", false).await;
     let (exit, _) = node.run(&node.container("p", "wordy", &[&"é".repeat(100_000)])).await;
@@ -92,9 +90,8 @@ async fn a_start_that_fails_holds_no_shim() {
     node.finish(&["p"]).await;
 }
 
-#[tokio::test]
+#[host_test(Root)]
 async fn all_output_is_in_the_log_in_the_cri_format() {
-    needs_root!();
     let node = Node::new("log");
     node.sandbox("p", false).await;
     let spec = node.container("p", "long", &["sh", "-c", "head -c 40000 /dev/zero | tr '\\0' x; echo; echo e >&2; printf end"]);
@@ -118,9 +115,8 @@ async fn all_output_is_in_the_log_in_the_cri_format() {
     node.finish(&["p"]).await;
 }
 
-#[tokio::test]
+#[host_test(Root)]
 async fn signals_reach_the_first_process() {
-    needs_root!();
     let node = Node::new("signal");
     node.sandbox("p", false).await;
     let spec = node.container("p", "trap", &["sh", "-c", "trap 'echo bye; exit 7' TERM; sleep 100000 & echo ready; wait"]);
@@ -142,9 +138,8 @@ async fn signals_reach_the_first_process() {
     node.finish(&["p"]).await;
 }
 
-#[tokio::test]
+#[host_test(Root)]
 async fn all_end_when_the_machine_goes_down() {
-    needs_root!();
     let node = Node::new("shutdown");
     node.sandbox("p", false).await;
     let deaf = node.container("p", "deaf", &["sleep", "100000"]);
@@ -155,13 +150,8 @@ async fn all_end_when_the_machine_goes_down() {
 }
 
 /// As Docker and systemd do it in a container.
-#[tokio::test]
+#[host_test(Root, KernelFile("/sys/fs/cgroup/cgroup.controllers"))]
 async fn programs_join_a_container_that_has_made_cgroups() {
-    needs_root!();
-    if !std::path::Path::new("/sys/fs/cgroup/cgroup.controllers").exists() {
-        eprintln!("skipped: only with cgroups of version 2");
-        return;
-    }
     let node = Node::new("nested");
     node.sandbox("p", false).await;
     let script = "cd /sys/fs/cgroup && mkdir init && echo 1 > init/cgroup.procs && echo +memory > cgroup.subtree_control && echo ready; sleep 100000";
@@ -196,9 +186,8 @@ async fn wait_for_log(path: &std::path::Path, text: &str) {
     .unwrap();
 }
 
-#[tokio::test]
+#[host_test(Root)]
 async fn what_cannot_be_started_says_why() {
-    needs_root!();
     let node = Node::new("starterror");
     node.sandbox("p", false).await;
     let mut nobody = node.container("p", "user", &["true"]);
@@ -227,9 +216,8 @@ async fn what_cannot_be_started_says_why() {
     node.finish(&["p"]).await;
 }
 
-#[tokio::test]
+#[host_test(Root)]
 async fn an_id_runs_once() {
-    needs_root!();
     let node = Node::new("once");
     node.sandbox("p", false).await;
     let volume = node.root.join("volume");
@@ -253,9 +241,8 @@ async fn an_id_runs_once() {
     node.finish(&["p"]).await;
 }
 
-#[tokio::test]
+#[host_test(Root)]
 async fn nothing_of_one_container_is_in_the_root_of_the_next() {
-    needs_root!();
     let node = Node::new("roots");
     let volume = node.root.join("volume");
     fs::create_dir(&volume).unwrap();
@@ -305,9 +292,8 @@ fn roots(node: &Node) -> usize {
     fs::read_dir(node.root.join("runtime/roots")).unwrap().count()
 }
 
-#[tokio::test]
+#[host_test(Root)]
 async fn earlier_runs_leave_no_root_and_in_the_end_nothing() {
-    needs_root!();
     let node = Node::new("restarts");
     node.sandbox("p", true).await;
     let run = |attempt: u32| ContainerSpec { id: format!("p-c-{attempt}"), attempt, ..node.container("p", "c", &["true"]) };
@@ -327,9 +313,8 @@ async fn earlier_runs_leave_no_root_and_in_the_end_nothing() {
     again.finish(&["p"]).await;
 }
 
-#[tokio::test]
+#[host_test(Root)]
 async fn a_start_that_is_refused_leaves_no_root() {
-    needs_root!();
     let node = Node::new("refused");
     node.sandbox("p", true).await;
     let spec = ContainerSpec { sees_processes_of: Some("nobody".into()), ..node.container("p", "c", &["true"]) };
@@ -338,9 +323,8 @@ async fn a_start_that_is_refused_leaves_no_root() {
     node.finish(&["p"]).await;
 }
 
-#[tokio::test]
+#[host_test(Root)]
 async fn directories_of_any_depth_go_with_their_container() {
-    needs_root!();
     let node = Node::new("deep");
     node.sandbox("p", true).await;
     // Five hundred at a time: no path is long enough for all.
@@ -359,9 +343,8 @@ async fn directories_of_any_depth_go_with_their_container() {
     node.finish(&["p"]).await;
 }
 
-#[tokio::test]
+#[host_test(Root)]
 async fn no_root_of_a_pod_that_meets_others_is_used_again() {
-    needs_root!();
     let node = Node::new("secluded");
     let volume = node.root.join("volume");
     fs::create_dir(&volume).unwrap();
@@ -381,9 +364,8 @@ async fn no_root_of_a_pod_that_meets_others_is_used_again() {
     node.finish(&["p"]).await;
 }
 
-#[tokio::test]
+#[host_test(Root)]
 async fn removal_ends_containers_and_those_who_wait_learn_it() {
-    needs_root!();
     let node = Node::new("remove");
     node.sandbox("p", true).await;
     let spec = node.container("p", "sleeper", &["sleep", "100000"]);
@@ -401,9 +383,8 @@ async fn removal_ends_containers_and_those_who_wait_learn_it() {
 
 /// A namespace's first process does not end while one from outside is not reaped, just as when one waits for a dead server of files. There
 /// is one thread for work that blocks: another container would have none, if the removal kept it.
-#[test]
+#[host_test(Root)]
 fn a_container_that_cannot_be_killed_keeps_no_thread() {
-    needs_root!();
     let threads = tokio::runtime::Builder::new_current_thread().max_blocking_threads(1).enable_all().build().unwrap();
     threads.block_on(async {
         let node = Node::new("stuck");
@@ -431,9 +412,8 @@ fn a_container_that_cannot_be_killed_keeps_no_thread() {
     });
 }
 
-#[tokio::test]
+#[host_test(Root)]
 async fn what_a_sandbox_uses_is_counted() {
-    needs_root!();
     let node = Node::new("usage");
     assert_eq!(node.runtime.usage("p").await.unwrap(), None);
     node.sandbox("p", false).await;
@@ -453,9 +433,8 @@ async fn what_a_sandbox_uses_is_counted() {
     node.finish(&["p"]).await;
 }
 
-#[tokio::test]
+#[host_test(Root)]
 async fn a_process_may_have_any_name() {
-    needs_root!();
     let node = Node::new("name");
     node.sandbox("p", false).await;
     // The kernel cuts it off after 15 bytes, in the middle of a letter.

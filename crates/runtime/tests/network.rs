@@ -14,12 +14,13 @@ use std::{
     process::Command,
 };
 
+use piecework_harness::{host_test, main};
 use piecework_runtime::{
     Runtime,
     forwarding::{AddressRange, Delivery, Forwarding, HostPort, OnlyHere, Protocol, Virtual},
     linux::{LinuxRuntime, directories::Directories},
 };
-use support::{Node, needs_root, options};
+use support::{Node, options};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::TcpListener,
@@ -40,9 +41,8 @@ async fn answer_once(listener: TcpListener) {
     stream.write_all(answer.as_bytes()).await.unwrap();
 }
 
-#[tokio::test]
+#[host_test(Root)]
 async fn loopback_host_and_other_pods() {
-    needs_root!();
     let node = Node::new("net");
     node.sandbox("a", true).await;
     node.sandbox("b", true).await;
@@ -62,9 +62,8 @@ async fn loopback_host_and_other_pods() {
 }
 
 /// Pods keep the gateway's hardware address for a while: one that changed would cut them off, from names above all.
-#[tokio::test]
+#[host_test(Root)]
 async fn the_gateway_stays_where_it_was_when_other_pods_come() {
-    needs_root!();
     let node = Node::new("mac");
     let bridge = Directories::new(node.root.join("runtime")).bridge();
     let address = || fs::read_to_string(format!("/sys/class/net/{bridge}/address")).unwrap();
@@ -92,9 +91,8 @@ async fn serves_again(node: &Node, script: &str, capability: Option<&str>) -> bo
     open().metadata().unwrap().ino() == before.metadata().unwrap().ino()
 }
 
-#[tokio::test]
+#[host_test(Root)]
 async fn a_network_namespace_serves_again_if_nobody_used_it() {
-    needs_root!();
     let node = Node::new("spare");
     let gateway = node.runtime.pod_network("10.96.0.0/12".parse().unwrap()).await.unwrap().unwrap().gateway;
     node.sandbox("a", true).await;
@@ -127,9 +125,8 @@ async fn a_network_namespace_serves_again_if_nobody_used_it() {
     node.finish(&["a", "b"]).await;
 }
 
-#[tokio::test]
+#[host_test(Root)]
 async fn what_a_pod_wrote_last_arrives_until_another_has_its_address() {
-    needs_root!();
     const BYTES: usize = 20_000;
     let node = Node::new("last");
     // With room for one Pod.
@@ -157,9 +154,8 @@ async fn what_a_pod_wrote_last_arrives_until_another_has_its_address() {
     node.finish(&["a", "b"]).await;
 }
 
-#[tokio::test]
+#[host_test(Root)]
 async fn a_pod_keeps_its_network_when_another_agent_takes_over() {
-    needs_root!();
     let node = Node::new("takeover");
     node.sandbox("a", true).await;
     node.sandbox("b", true).await;
@@ -171,9 +167,8 @@ async fn a_pod_keeps_its_network_when_another_agent_takes_over() {
 }
 
 /// Node ports and Services go on while a server starts.
-#[tokio::test]
+#[host_test(Root)]
 async fn rules_stay_until_another_agent_has_its_own() {
-    needs_root!();
     let node = Node::new("rules");
     let range: AddressRange = "10.96.0.0/12".parse().unwrap();
     let gateway = node.runtime.pod_network(range).await.unwrap().unwrap().gateway;
@@ -193,14 +188,9 @@ async fn rules_stay_until_another_agent_has_its_own() {
 }
 
 /// A Pod may send whatever it likes on the bridge, also that it is the way to everywhere.
-#[tokio::test]
+#[host_test(Root, KernelFile("/proc/sys/net/ipv6"))]
 async fn nobody_listens_to_ipv6_routers() {
-    needs_root!();
     let file = |interface: &str| format!("/proc/sys/net/ipv6/conf/{interface}/accept_ra");
-    if !Path::new(&file("lo")).exists() {
-        eprintln!("skipped: this machine has no IPv6");
-        return;
-    }
     let node = Node::new("routers");
     node.sandbox("a", true).await;
     let bridge = Directories::new(fs::canonicalize(node.root.join("runtime")).unwrap()).bridge();
@@ -210,13 +200,8 @@ async fn nobody_listens_to_ipv6_routers() {
     node.finish(&["a"]).await;
 }
 
-#[tokio::test]
+#[host_test(Root, Program("nft"))]
 async fn other_networks_see_the_hosts_address() {
-    needs_root!();
-    if !["/usr/sbin/nft", "/sbin/nft", "/usr/bin/nft"].iter().any(|path| Path::new(path).exists()) {
-        eprintln!("skipped: nft is not installed");
-        return;
-    }
     let node = Node::new("nat");
     let beyond = format!("pwt{}", std::process::id());
     ip(&format!("netns add {beyond}"));
@@ -253,9 +238,8 @@ async fn other_networks_see_the_hosts_address() {
 /// Answers with its own name what comes in on a port, for ever.
 const ANSWERING: &str = "while true; do printf 'HTTP/1.0 200 OK\\r\\n\\r\\n%s\\n' \"$0\" | nc -l -p 8080 -w 5 >/dev/null; done";
 
-#[tokio::test]
+#[host_test(Root)]
 async fn services_and_host_ports() {
-    needs_root!();
     let node = Node::new("svc");
     let range: AddressRange = "10.96.0.0/12".parse().unwrap();
     let network = node.runtime.pod_network(range).await.unwrap().unwrap();
@@ -387,9 +371,8 @@ const ASKING: &str = "get() { busybox timeout 30 busybox wget -qO- http://$1/cgi
      often() { for i in 1 2 3 4 5 6 7 8 9 10 11 12; do get $1; done | sort -u; }; \
      silent() { (busybox timeout 1 busybox wget -qO- http://$1/cgi-bin/who; exit $?) >/dev/null 2>&1; [ $? -gt 1 ] && echo silence; }; ";
 
-#[tokio::test]
+#[host_test(Root)]
 async fn some_connections_stay_on_their_machine() {
-    needs_root!();
     let node = Node::new("here");
     let range: AddressRange = "10.96.0.0/12".parse().unwrap();
     let gateway = node.runtime.pod_network(range).await.unwrap().unwrap().gateway;

@@ -15,19 +15,25 @@ use std::{
 };
 
 use nix::mount::{MsFlags, mount, umount};
+use piecework_harness::host_test;
 use piecework_runtime::{
     ContainerState, Error, Mount, Runtime,
     linux::{LinuxRuntime, checksummed, process::ProcessIdentity, records},
 };
-use support::{Node, container, needs_root, options, sandbox};
+use support::{Node, container, options, sandbox};
 
 const STAND_IN: &str = "RUNTIME_TEST_AGENT_ROOT";
 
-/// Not a test by itself: the agent that the tests below kill. Starts one container and waits for ever.
-#[tokio::test]
-async fn agent_stand_in() {
-    let Ok(root) = std::env::var(STAND_IN) else { return };
-    let root = PathBuf::from(root);
+fn main() {
+    match std::env::var_os(STAND_IN) {
+        Some(root) => run_agent(root.into()),
+        None => piecework_harness::main(),
+    }
+}
+
+/// The child process that the tests kill: starts containers, then waits forever.
+#[tokio::main(flavor = "current_thread")]
+async fn run_agent(root: PathBuf) {
     let runtime = LinuxRuntime::open(options(&root)).unwrap();
     runtime.create_sandbox(&sandbox("p", true)).await.unwrap();
     runtime.start_container(&long(&root)).await.unwrap();
@@ -54,12 +60,7 @@ fn prepare(name: &str) -> PathBuf {
 
 /// Starts the stand-in and kills it once its container runs.
 fn run_and_kill_agent(root: &Path) {
-    let mut agent: Child = Command::new(std::env::current_exe().unwrap())
-        .args(["--exact", "agent_stand_in", "--nocapture"])
-        .env(STAND_IN, root)
-        .stdout(Stdio::piped())
-        .spawn()
-        .unwrap();
+    let mut agent: Child = Command::new(std::env::current_exe().unwrap()).env(STAND_IN, root).stdout(Stdio::piped()).spawn().unwrap();
     let started = BufReader::new(agent.stdout.take().unwrap()).lines().any(|line| line.unwrap() == "STARTED");
     agent.kill().unwrap();
     agent.wait().unwrap();
@@ -71,9 +72,8 @@ async fn reopen(root: &Path) -> Node {
     Node { root: root.to_owned(), runtime }
 }
 
-#[tokio::test]
+#[host_test(Root)]
 async fn a_container_survives_its_agent() {
-    needs_root!();
     let root = prepare("survive");
     run_and_kill_agent(&root);
     let node = reopen(&root).await;
@@ -97,9 +97,8 @@ async fn a_container_survives_its_agent() {
     node.finish(&["p"]).await;
 }
 
-#[tokio::test]
+#[host_test(Root)]
 async fn an_exit_without_an_agent_is_known_later() {
-    needs_root!();
     let root = prepare("later");
     run_and_kill_agent(&root);
     fs::write(root.join("volume/pipe"), "6\n").unwrap();
@@ -108,9 +107,8 @@ async fn an_exit_without_an_agent_is_known_later() {
     node.finish(&["p"]).await;
 }
 
-#[tokio::test]
+#[host_test(Root)]
 async fn a_killed_shim_is_a_lost_container() {
-    needs_root!();
     let root = prepare("lost");
     let node = reopen(&root).await;
     node.sandbox("p", false).await;
@@ -136,14 +134,10 @@ async fn a_killed_shim_is_a_lost_container() {
 }
 
 /// A process in a frozen cgroup of version 1 outlives SIGKILL, as one does that waits for a filesystem.
-#[tokio::test]
+#[host_test(Root, KernelFile("/sys/fs/cgroup/freezer"))]
 async fn a_container_without_a_shim_that_cannot_be_killed_hides_no_other() {
-    needs_root!();
     let freezer = PathBuf::from(format!("/sys/fs/cgroup/freezer/unkillable-{}", std::process::id()));
-    if fs::create_dir(&freezer).is_err() {
-        eprintln!("skipped: this machine has no freezer of cgroup v1");
-        return;
-    }
+    fs::create_dir(&freezer).unwrap();
     let root = prepare("unkillable");
     let (node, spec) = (reopen(&root).await, long(&root));
     node.sandbox("p", false).await;
@@ -165,9 +159,8 @@ async fn a_container_without_a_shim_that_cannot_be_killed_hides_no_other() {
     node.finish(&["p"]).await;
 }
 
-#[tokio::test]
+#[host_test(Root)]
 async fn the_holder_of_a_process_namespace_is_replaced_at_no_cost_of_an_attempt() {
-    needs_root!();
     let node = Node::new("holder");
     let shared = piecework_runtime::SandboxSpec { share_processes: true, ..sandbox("p", false) };
     node.runtime.create_sandbox(&shared).await.unwrap();
@@ -182,9 +175,8 @@ async fn the_holder_of_a_process_namespace_is_replaced_at_no_cost_of_an_attempt(
     node.finish(&["p"]).await;
 }
 
-#[tokio::test]
+#[host_test(Root)]
 async fn a_container_ends_with_its_shim_although_there_is_no_agent() {
-    needs_root!();
     let root = prepare("tied");
     run_and_kill_agent(&root);
     let directory = root.join("runtime/live/sandboxes/p/containers").join(&long(&root).id);
@@ -200,9 +192,8 @@ async fn a_container_ends_with_its_shim_although_there_is_no_agent() {
     node.finish(&["p"]).await;
 }
 
-#[tokio::test]
+#[host_test(Root)]
 async fn a_container_that_was_given_up_is_never_run() {
-    needs_root!();
     let root = prepare("intent");
     // A shim that ends at once: the container is given up, and a late shim must not run it.
     let mut broken = options(&root);
@@ -222,9 +213,8 @@ async fn a_container_that_was_given_up_is_never_run() {
     node.finish(&["p"]).await;
 }
 
-#[tokio::test]
+#[host_test(Root)]
 async fn leaks_of_earlier_crashes_are_collected() {
-    needs_root!();
     let root = prepare("leaks");
     run_and_kill_agent(&root);
     assert!(!support::traces(&root).is_empty());
@@ -239,9 +229,8 @@ async fn leaks_of_earlier_crashes_are_collected() {
     node.finish(&[]).await;
 }
 
-#[tokio::test]
+#[host_test(Root)]
 async fn a_root_moves_without_its_pods_and_leaves_nothing_behind() {
-    needs_root!();
     let node = Node::new("moves");
     let there = node.root.with_file_name(format!("elsewhere-{}", std::process::id()));
     node.sandbox("p", true).await;
@@ -261,9 +250,8 @@ async fn a_root_moves_without_its_pods_and_leaves_nothing_behind() {
     moved.finish(&["p"]).await;
 }
 
-#[tokio::test]
+#[host_test(Root)]
 async fn a_sandbox_is_repaired_when_its_namespaces_are_gone() {
-    needs_root!();
     let node = Node::new("reboot");
     node.sandbox("p", true).await;
     let before = node.runtime.list().await.unwrap();
@@ -282,13 +270,8 @@ async fn a_sandbox_is_repaired_when_its_namespaces_are_gone() {
 
 /// Kills the stand-in after so many milliseconds, or when its container runs.
 fn run_and_kill_agent_after(root: &Path, milliseconds: i32) {
-    let mut agent = Command::new(std::env::current_exe().unwrap())
-        .args(["--exact", "agent_stand_in", "--nocapture"])
-        .env(STAND_IN, root)
-        .stdout(Stdio::piped())
-        .stderr(Stdio::null())
-        .spawn()
-        .unwrap();
+    let mut agent =
+        Command::new(std::env::current_exe().unwrap()).env(STAND_IN, root).stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap();
     let output = agent.stdout.take().unwrap();
     let mut seen = Vec::new();
     let deadline = std::time::Duration::from_millis(milliseconds as u64);
@@ -307,9 +290,9 @@ fn run_and_kill_agent_after(root: &Path, milliseconds: i32) {
     reader.join().unwrap();
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[host_test(Root)]
+#[tokio::main]
 async fn whenever_the_agent_is_killed_the_container_runs_once() {
-    needs_root!();
     for milliseconds in (2..60).step_by(3) {
         let root = prepare(&format!("moment{milliseconds}"));
         run_and_kill_agent_after(&root, milliseconds);
@@ -328,9 +311,8 @@ async fn whenever_the_agent_is_killed_the_container_runs_once() {
     }
 }
 
-#[tokio::test]
+#[host_test(Root)]
 async fn what_may_have_run_before_a_reboot_is_lost_and_not_run_again() {
-    needs_root!();
     let root = prepare("rebooted");
     let node = reopen(&root).await;
     node.sandbox("p", true).await;
@@ -374,9 +356,8 @@ async fn what_may_have_run_before_a_reboot_is_lost_and_not_run_again() {
 }
 
 /// A process that does nothing stands for a shim whose container's program lies on a filesystem that does not answer.
-#[tokio::test]
+#[host_test(Root)]
 async fn a_start_that_hangs_hides_no_other_container_and_is_not_made_twice() {
-    needs_root!();
     let root = prepare("hanging");
     let node = reopen(&root).await;
     node.sandbox("p", false).await;
@@ -400,9 +381,8 @@ async fn a_start_that_hangs_hides_no_other_container_and_is_not_made_twice() {
     node.finish(&["p"]).await;
 }
 
-#[tokio::test]
+#[host_test(Root)]
 async fn an_intent_that_no_shim_claimed_is_started() {
-    needs_root!();
     let root = prepare("unclaimed");
     let node = reopen(&root).await;
     node.sandbox("p", false).await;
@@ -432,9 +412,8 @@ async fn with_an_ended_container(node: &Node, id: &str) {
     assert_eq!(node.run(&spec).await.0.exit_code, 0);
 }
 
-#[tokio::test]
+#[host_test(Root)]
 async fn what_a_crash_left_in_the_trash_is_cleared_at_the_next_start() {
-    needs_root!();
     let node = Node::new("trash");
     for id in ["gone", "again"] {
         with_an_ended_container(&node, id).await;
@@ -458,9 +437,8 @@ async fn what_a_crash_left_in_the_trash_is_cleared_at_the_next_start() {
     third.finish(&["gone", "again"]).await;
 }
 
-#[tokio::test]
+#[host_test(Root)]
 async fn what_could_not_be_cleared_is_tried_again_and_spares_its_namesake() {
-    needs_root!();
     let node = Node::new("retry");
     with_an_ended_container(&node, "p").await;
     let (place, trash) = (node.root.join("runtime/live/sandboxes/p/containers/p-c-0/obstacle"), node.root.join("runtime/live/trash"));
@@ -484,9 +462,8 @@ async fn what_could_not_be_cleared_is_tried_again_and_spares_its_namesake() {
     node.finish(&["p"]).await;
 }
 
-#[tokio::test]
+#[host_test(Root)]
 async fn the_file_of_an_intent_is_blank_until_it_serves_again() {
-    needs_root!();
     let node = Node::new("blank");
     // Spares go with the last sandbox.
     node.sandbox("other", true).await;
@@ -502,9 +479,8 @@ async fn the_file_of_an_intent_is_blank_until_it_serves_again() {
     node.finish(&["other"]).await;
 }
 
-#[tokio::test]
+#[host_test(Root)]
 async fn a_full_or_read_only_disk_fails_no_container_that_has_not_run() {
-    needs_root!();
     let node = Node::new("full");
     node.sandbox("p", true).await;
     let mut spec = node.container("p", "c", &["true"]);
@@ -522,9 +498,8 @@ async fn a_full_or_read_only_disk_fails_no_container_that_has_not_run() {
     node.finish(&["p"]).await;
 }
 
-#[tokio::test]
+#[host_test(Root)]
 async fn an_id_can_be_used_again_at_once() {
-    needs_root!();
     let node = Node::new("again");
     for _ in 0..5 {
         with_an_ended_container(&node, "p").await;
@@ -534,9 +509,8 @@ async fn an_id_can_be_used_again_at_once() {
     node.finish(&["p"]).await;
 }
 
-#[tokio::test]
+#[host_test(Root)]
 async fn records_that_a_crash_of_the_machine_emptied_run_nothing_twice() {
-    needs_root!();
     let root = prepare("emptied");
     let node = reopen(&root).await;
     node.sandbox("p", false).await;

@@ -10,6 +10,7 @@ use std::process::{Command, Stdio};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use piecework_harness::host_test;
 use piecework_store::{EmbeddedOptions, EmbeddedStore, Error, Expect, Op, Store, Transaction};
 
 const DIRECTORY: &str = "PIECEWORK_STORE_KILL_TEST_DIRECTORY";
@@ -20,15 +21,18 @@ fn put(key: String, value: &str) -> Op {
     Op::Put { key: key.into(), expect: Expect::Absent, value: Bytes::copy_from_slice(value.as_bytes()) }
 }
 
-/// The child: runs only when the parent sets the variable; writes until it is killed.
-#[test]
-fn writer() {
-    let Ok(directory) = std::env::var(DIRECTORY) else {
-        return;
-    };
+fn main() {
+    match std::env::var(DIRECTORY) {
+        Ok(directory) => run_writer(&directory),
+        Err(_) => piecework_harness::main(),
+    }
+}
+
+/// The child process: writes until it is killed.
+fn run_writer(directory: &str) {
     let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
     runtime.block_on(async {
-        let store = EmbeddedStore::open(Path::new(&directory), EmbeddedOptions::default()).unwrap();
+        let store = EmbeddedStore::open(Path::new(directory), EmbeddedOptions::default()).unwrap();
         let opened_at = store.revision().await.unwrap();
         let writers = (0..WRITERS).map(|writer| {
             let store = Arc::clone(&store);
@@ -73,12 +77,7 @@ fn parse(line: &str) -> Option<Acknowledged> {
 
 /// Starts a writer, kills it after `kill_after` acknowledgements, and returns all it had acknowledged.
 fn write_and_kill(directory: &Path, kill_after: u64) -> Vec<Acknowledged> {
-    let mut child = Command::new(std::env::current_exe().unwrap())
-        .args(["--exact", "writer", "--nocapture", "--test-threads=1"])
-        .env(DIRECTORY, directory)
-        .stdout(Stdio::piped())
-        .spawn()
-        .unwrap();
+    let mut child = Command::new(std::env::current_exe().unwrap()).env(DIRECTORY, directory).stdout(Stdio::piped()).spawn().unwrap();
     let mut acknowledged = Vec::new();
     let mut killed = false;
     for line in BufReader::new(child.stdout.take().unwrap()).lines() {
@@ -93,7 +92,7 @@ fn write_and_kill(directory: &Path, kill_after: u64) -> Vec<Acknowledged> {
     acknowledged
 }
 
-#[tokio::test]
+#[host_test]
 async fn no_acknowledged_write_is_lost() {
     let directory = tempfile::tempdir().unwrap();
     let mut all: Vec<Acknowledged> = Vec::new();

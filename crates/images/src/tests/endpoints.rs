@@ -83,12 +83,12 @@ fn only_listed_registries_are_insecure() {
     }
 }
 
-// requires: docker-registry
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "requires docker-registry"]
 async fn mirrors_are_used_as_far_as_their_capabilities_and_content_go() {
     let work = tempfile::tempdir().unwrap();
     let [mirror, server] = ["stale", "current"].map(|version| {
-        let (registry, source) = (start_with("").unwrap(), work.path().join(version));
+        let (registry, source) = (start_with(""), work.path().join(version));
         let manifest = layout(&source, None, &[layer(&[file("version", version)])], Compression::Gzip);
         push(&registry.address, "a", "1", &source, &manifest);
         registry
@@ -169,8 +169,8 @@ openssl pkey -in key -out pkcs8
 cat elsewhere.crt key ca.crt self.crt > bundle.crt; cat v1.crt key > both.pem
 ";
 
-// requires: docker-registry, openssl
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "requires docker-registry, openssl"]
 async fn certificates_are_verified_as_by_containerd() {
     // The registries are empty, so this error shows that the handshake succeeded.
     const CONNECTED: &str = "not found in the registry";
@@ -206,7 +206,7 @@ async fn certificates_are_verified_as_by_containerd() {
             ],
         ),
     ] {
-        let registry = start_with(&format!("  tls:\n    certificate: {path}/{served}.crt\n    key: {path}/key\n{options}")).unwrap();
+        let registry = start_with(&format!("  tls:\n    certificate: {path}/{served}.crt\n    key: {path}/key\n{options}"));
         for (settings, expected) in cases {
             let hosts = format!("server = 'https://{}'\n{settings}", registry.address);
             let error = pull(work.path(), &hosts, Keyring::default()).await.unwrap_err().to_string();

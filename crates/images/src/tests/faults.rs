@@ -26,11 +26,12 @@ pub(super) fn keyring(address: &str, auth: &str) -> Keyring {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "requires docker-registry"]
 async fn credentials_open_a_registry() {
     let work = tempfile::tempdir().unwrap();
     let passwords = work.path().join("htpasswd");
     std::fs::write(&passwords, HTPASSWD).unwrap();
-    let Some(registry) = start_with(&format!("auth:\n  htpasswd:\n    realm: r\n    path: {}\n", passwords.display())) else { return };
+    let registry = start_with(&format!("auth:\n  htpasswd:\n    realm: r\n    path: {}\n", passwords.display()));
     let source = work.path().join("l");
     let manifest = layout(&source, None, &[layer(&[file("etc/one", "1")])], Compression::Gzip);
     push(&registry.address, "team/app", "1", &source, &manifest);

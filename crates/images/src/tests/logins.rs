@@ -49,6 +49,7 @@ pub(super) fn challenge(tokens: &str) -> String {
 
 /// Its "silly" authentication makes real challenges, and takes any token.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "requires docker-registry"]
 async fn a_real_registry_sends_for_a_token() {
     let (asked, questions) = std::sync::mpsc::channel();
     let tokens = serve(move |path, login, stream| {
@@ -58,7 +59,7 @@ async fn a_real_registry_sends_for_a_token() {
             _ => reply(stream, "400 Bad Request", br#"{"details": "incorrect username or password"}"#),
         }
     });
-    let Some(registry) = start_with(&format!("auth:\n  silly:\n    realm: http://{tokens}/token\n    service: here\n")) else { return };
+    let registry = start_with(&format!("auth:\n  silly:\n    realm: http://{tokens}/token\n    service: here\n"));
     let work = tempfile::tempdir().unwrap();
     let source = work.path().join("l");
     let manifest = layout(&source, None, &[layer(&[file("etc/one", "1")])], Compression::Gzip);

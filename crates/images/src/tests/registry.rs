@@ -27,16 +27,12 @@ impl Drop for Registry {
 }
 
 /// Starts a registry and waits for the line in which it says where it listens.
-fn start() -> Option<Registry> {
+fn start() -> Registry {
     start_with("")
 }
 
 /// `more`: further lines of its configuration.
-pub(super) fn start_with(more: &str) -> Option<Registry> {
-    if Command::new("docker-registry").arg("--version").output().is_err() {
-        println!("skipped: docker-registry is not installed (apt-get install docker-registry)");
-        return None;
-    }
+pub(super) fn start_with(more: &str) -> Registry {
     let directory = tempfile::tempdir().unwrap();
     let port = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
     let address = format!("127.0.0.1:{port}");
@@ -52,7 +48,7 @@ pub(super) fn start_with(more: &str) -> Option<Registry> {
         if line.contains("listening on") {
             // Keep reading, or the registry would block on a full pipe.
             std::thread::spawn(move || lines.for_each(drop));
-            return Some(Registry { process, address, _directory: directory });
+            return Registry { process, address, _directory: directory };
         }
     }
     let status = process.wait().unwrap();
@@ -95,8 +91,9 @@ pub(super) fn push(address: &str, repository: &str, tag: &str, layout: &Path, ma
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "requires docker-registry"]
 async fn pulls_from_a_registry() {
-    let Some(registry) = start() else { return };
+    let registry = start();
     let work = tempfile::tempdir().unwrap();
     let source = work.path().join("l");
     let layers = vec![layer(&[file("etc/one", "1")]), layer(&[file("big", &"x".repeat(300_000))])];

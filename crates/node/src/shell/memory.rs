@@ -101,11 +101,8 @@ mod tests {
     use super::*;
 
     #[test]
+    #[ignore = "requires root"]
     fn comes_with_the_first_pod_and_goes_with_the_last() {
-        if !nix::unistd::geteuid().is_root() {
-            eprintln!("skipped: mounts need root");
-            return;
-        }
         let root = tempfile::tempdir().unwrap();
         let memory = Memory::new(root.path().join("memory"), true);
         let (one, two) = (root.path().join("memory/one"), root.path().join("memory/two"));

@@ -122,11 +122,8 @@ mod tests {
     use super::*;
 
     #[test]
+    #[ignore = "requires root"]
     fn a_volume_that_cannot_be_given_is_taken_as_it_is() {
-        if !nix::unistd::geteuid().is_root() {
-            eprintln!("skipped: mounts need root");
-            return;
-        }
         let volume = tempfile::tempdir().unwrap();
         let root = volume.path();
         mount(Some("tmpfs"), root, Some("tmpfs"), MsFlags::empty(), None::<&str>).unwrap();
@@ -140,11 +137,8 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "requires root"]
     fn everything_below_is_given_and_links_are_not_followed() {
-        if !nix::unistd::geteuid().is_root() {
-            eprintln!("skipped: giving files away needs root");
-            return;
-        }
         let outside = tempfile::tempdir().unwrap();
         fs::write(outside.path().join("secret"), "x").unwrap();
         fs::set_permissions(outside.path().join("secret"), fs::Permissions::from_mode(0o600)).unwrap();

@@ -113,11 +113,9 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "requires root and /dev/fuse"]
     fn a_mount_that_never_answers_is_neither_measured_nor_in_the_way() {
-        let device = OpenOptions::new().read(true).write(true).open("/dev/fuse");
-        let (true, Ok(device)) = (nix::unistd::geteuid().is_root(), device) else {
-            return eprintln!("skipped: needs root and /dev/fuse");
-        };
+        let device = OpenOptions::new().read(true).write(true).open("/dev/fuse").unwrap();
         let root = tempfile::tempdir().unwrap();
         let volumes = root.path().join("volumes");
         let (outer, dead) = (volumes.join("v"), volumes.join("v/dead"));

@@ -182,11 +182,8 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "requires root"]
     fn volumes_in_memory_are_bounded_and_go() {
-        if !nix::unistd::geteuid().is_root() {
-            eprintln!("skipped: mounts need root");
-            return;
-        }
         let root = tempfile::tempdir().unwrap();
         let pod = root.path().join("u");
         let preparation = Preparation::EmptyDir { path: pod.join("v"), group: Some(1234), mode: 0o777, memory: Some(64 << 10) };
@@ -206,11 +203,8 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "requires root"]
     fn what_a_container_has_left_mounted_keeps_no_pod() {
-        if !nix::unistd::geteuid().is_root() {
-            eprintln!("skipped: mounts need root");
-            return;
-        }
         let root = tempfile::tempdir().unwrap();
         let (pod, bucket) = (root.path().join("u"), root.path().join("bucket"));
         let volume = pod.join("v");

@@ -158,11 +158,8 @@ mod tests {
     use super::*;
 
     #[test]
+    #[ignore = "requires root"]
     fn has_the_size_that_the_kernel_gives_and_goes_with_the_last_sandbox() {
-        if !nix::unistd::geteuid().is_root() {
-            eprintln!("skipped: mounts need root");
-            return;
-        }
         let root = tempfile::tempdir().unwrap();
         let directories = Directories::new(fs::canonicalize(root.path()).unwrap());
         let intents = IntentFiles::new(directories.intents());

@@ -24,22 +24,6 @@ use piecework_runtime::{
 
 const BASE: &str = "/tmp/runtime";
 
-/// Why this machine cannot run containers.
-pub fn unable() -> Option<String> {
-    piecework_runtime::check_privileges().err().map(|error| error.to_string())
-}
-
-/// Ends a test that this machine cannot run, and says why.
-macro_rules! needs_root {
-    () => {
-        if let Some(why) = $crate::support::unable() {
-            eprintln!("skipped: {why}");
-            return;
-        }
-    };
-}
-pub(crate) use needs_root;
-
 /// The unpacked image: made once from Debian's busybox-static.
 pub fn busybox() -> PathBuf {
     static LAYER: OnceLock<PathBuf> = OnceLock::new();

@@ -59,8 +59,8 @@ mod tests {
     use super::super::{CommitMode, DATABASE_FILE, EmbeddedOptions, EmbeddedStore, checkpoint, database::connect};
     use super::*;
 
-    /// A directory on a disk that gives room in advance; None (and why) where there is none.
-    fn directory() -> Option<tempfile::TempDir> {
+    /// Creates a temporary directory, and checks that its filesystem can preallocate a log.
+    fn directory() -> tempfile::TempDir {
         let directory = tempfile::tempdir().unwrap();
         let probe = File::create(directory.path().join("probe")).unwrap();
         let disk = fstatvfs(&probe).unwrap();
@@ -68,11 +68,8 @@ mod tests {
         let free = disk.f_bavail * disk.f_frsize >= 2 * LEAST_FREE_BYTES;
         let given = fallocate(&probe, FallocateFlags::KEEP_SIZE, 0, WAL_ROOM_BYTES);
         std::fs::remove_file(directory.path().join("probe")).unwrap();
-        if !free || given.is_err() {
-            eprintln!("skipped: {}: {}, fallocate: {given:?}", directory.path().display(), if free { "free" } else { "nearly full" });
-            return None;
-        }
-        Some(directory)
+        assert!(free && given.is_ok(), "TMPDIR is nearly full or lacks fallocate: {given:?}");
+        directory
     }
 
     /// Blocks are counted: the length grows only as the log is written.
@@ -82,10 +79,11 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "requires fallocate and free disk space"]
     fn an_open_store_has_it_where_writes_matter() {
         let rows = [(true, CommitMode::Thread, true), (false, CommitMode::Thread, false), (true, CommitMode::Caller, false)];
         for (synced, commit_mode, taken) in rows {
-            let Some(directory) = directory() else { return };
+            let directory = directory();
             for opened in ["new", "again"] {
                 let options = EmbeddedOptions { synced, commit_mode, ..EmbeddedOptions::default() };
                 let store = EmbeddedStore::open(directory.path(), options).unwrap();
@@ -97,8 +95,9 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "requires fallocate and free disk space"]
     fn it_stays_ahead_of_a_log_that_grows() {
-        let Some(directory) = directory() else { return };
+        let directory = directory();
         let file = directory.path().join(DATABASE_FILE);
         let writer = connect(&file, false).unwrap();
         writer.execute_batch("CREATE TABLE filling (bytes BLOB)").unwrap();

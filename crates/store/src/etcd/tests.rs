@@ -53,6 +53,7 @@ impl Place for Below {
 const MODEL_CASES: usize = 25;
 
 #[tokio::test]
+#[ignore = "requires etcd"]
 async fn does_what_every_backend_does() {
     let etcd = Etcd::start(1, None);
     let place = Below { urls: etcd.urls(), prefix: "/first/".into(), used: Arc::default() };
@@ -66,6 +67,7 @@ async fn does_what_every_backend_does() {
 
 /// Two stores on one etcd: what one acknowledges, the other reads; what one reads, it may base a write on.
 #[tokio::test]
+#[ignore = "requires etcd"]
 async fn reads_are_never_stale() {
     let etcd = Etcd::start(1, None);
     let (left, right) = (open(&etcd, "/p/").await, open(&etcd, "/p/").await);
@@ -92,6 +94,7 @@ async fn reads_are_never_stale() {
 
 /// While readers wait, each complains for itself. A watch that was just opened gets time for its first answer all the same.
 #[tokio::test]
+#[ignore = "requires etcd"]
 async fn complaints_do_not_end_a_new_watch() {
     let etcd = Etcd::start(1, None);
     let store = open(&etcd, "/p/").await;
@@ -111,6 +114,7 @@ async fn complaints_do_not_end_a_new_watch() {
 
 /// Each of many increments by two processes is applied exactly once.
 #[tokio::test]
+#[ignore = "requires etcd"]
 async fn contending_writers_lose_no_update() {
     let etcd = Etcd::start(1, None);
     let stores = [open(&etcd, "/p/").await, open(&etcd, "/p/").await];
@@ -140,6 +144,7 @@ async fn increment(store: Arc<EtcdStore>, times: usize) {
 
 /// A watcher whose etcd was compacted beyond what it had seen is told; others go on.
 #[tokio::test]
+#[ignore = "requires etcd"]
 async fn compaction_by_others_is_survived() {
     let etcd = Etcd::start(1, None);
     let first = open(&etcd, "/p/").await;
@@ -157,6 +162,7 @@ async fn compaction_by_others_is_survived() {
 }
 
 #[tokio::test]
+#[ignore = "requires etcd"]
 async fn a_past_that_has_no_room_is_left_out() {
     let etcd = Etcd::start(1, None);
     let first = open(&etcd, "/p/").await;
@@ -174,6 +180,7 @@ async fn a_past_that_has_no_room_is_left_out() {
 
 /// Who watches from far back gets the past in parts, and is told if it was forgotten before it was read.
 #[tokio::test]
+#[ignore = "requires etcd"]
 async fn an_old_watch_reads_the_past_in_parts() {
     let etcd = Etcd::start(1, None);
     let store = open(&etcd, "/p/").await;
@@ -199,6 +206,7 @@ async fn an_old_watch_reads_the_past_in_parts() {
 /// Three members, one killed in the middle of writes, then another after the first is back: no write is lost, none is applied twice,
 /// watchers see all.
 #[tokio::test]
+#[ignore = "requires etcd"]
 async fn a_member_is_killed_and_nothing_is_lost() {
     let mut etcd = Etcd::start(3, None);
     let stores = [open(&etcd, "/p/").await, open(&etcd, "/p/").await];
@@ -281,6 +289,7 @@ async fn intercept(listener: TcpListener, member: String, mut found: Option<ones
 
 /// The answer to a creation is lost, and the key is deleted before the next try. It stays deleted.
 #[tokio::test]
+#[ignore = "requires etcd"]
 async fn what_was_made_and_deleted_does_not_come_back() {
     let etcd = Etcd::start(1, None);
     let other = open(&etcd, "/p/").await;
@@ -298,6 +307,7 @@ async fn what_was_made_and_deleted_does_not_come_back() {
 
 /// The first try of a creation comes to etcd after the second has succeeded and the key was deleted.
 #[tokio::test]
+#[ignore = "requires etcd"]
 async fn a_late_try_brings_nothing_back() {
     let etcd = Etcd::start(1, None);
     let other = open(&etcd, "/p/").await;
@@ -322,6 +332,7 @@ async fn a_late_try_brings_nothing_back() {
 }
 
 #[tokio::test]
+#[ignore = "requires etcd"]
 async fn after_missed_changes_nobody_knows_what_has_not_happened() {
     let etcd = Etcd::start(1, None);
     let store = open(&etcd, "/p/").await;
@@ -332,6 +343,7 @@ async fn after_missed_changes_nobody_knows_what_has_not_happened() {
 }
 
 #[tokio::test]
+#[ignore = "requires etcd"]
 async fn large_updates_and_deletions_are_forgotten_before_their_time() {
     let etcd = Etcd::start(1, None);
     let store = EtcdStore::open(EtcdOptions { history_bytes: 4 << 20, ..options(&etcd.urls(), "/p/") }).await.unwrap();
@@ -350,6 +362,7 @@ async fn large_updates_and_deletions_are_forgotten_before_their_time() {
 }
 
 #[tokio::test]
+#[ignore = "requires etcd"]
 async fn an_etcd_that_is_away_is_told_and_waited_for() {
     let mut etcd = Etcd::start(1, None);
     let store = open(&etcd, "/p/").await;
@@ -380,6 +393,7 @@ fn with_files(etcd: &mut Etcd, script: &str) {
 
 /// A server does not see etcd set back: when it looks again, another one has used the same revisions for other things.
 #[tokio::test]
+#[ignore = "requires etcd"]
 async fn an_etcd_that_was_set_back_and_went_on_is_read_again() {
     let mut etcd = Etcd::start(1, None);
     let store = open(&etcd, "/p/").await;
@@ -402,6 +416,7 @@ async fn an_etcd_that_was_set_back_and_went_on_is_read_again() {
 }
 
 #[tokio::test]
+#[ignore = "requires etcd"]
 async fn a_new_store_in_the_place_of_the_old_one_is_not_served() {
     for is_wiped in [true, false] {
         let mut etcd = Etcd::start(1, None);
@@ -425,6 +440,7 @@ async fn a_new_store_in_the_place_of_the_old_one_is_not_served() {
 }
 
 #[tokio::test]
+#[ignore = "requires etcd"]
 async fn a_write_that_nobody_waits_for_is_not_tried_again() {
     let mut etcd = Etcd::start(1, None);
     let store = open(&etcd, "/p/").await;
@@ -443,6 +459,7 @@ async fn a_write_that_nobody_waits_for_is_not_tried_again() {
 }
 
 #[tokio::test]
+#[ignore = "requires etcd"]
 async fn refusals() {
     let nobody = EtcdOptions::new(vec!["http://127.0.0.1:1".into()], "test".into());
     match EtcdStore::open(nobody).await.map(drop) {
@@ -462,6 +479,7 @@ async fn refusals() {
 
 /// A store that begins above its source, and is found so again.
 #[tokio::test]
+#[ignore = "requires etcd"]
 async fn revisions_go_on_above_those_of_a_source() {
     let etcd = Etcd::start(1, None);
     let first = EtcdOptions { first_revision: 1_000_000, ..options(&etcd.urls(), "/p/") };

@@ -25,6 +25,7 @@ fn rows(connection: &Connection) -> BTreeMap<u8, Vec<u8>> {
 }
 
 #[test]
+#[ignore = "requires /proc/thread-self/io"]
 fn a_commit_takes_few_writes() {
     let writes = || -> Option<usize> {
         std::fs::read_to_string("/proc/thread-self/io").ok()?.lines().find_map(|line| line.strip_prefix("syscw: ")?.parse().ok())
@@ -32,7 +33,7 @@ fn a_commit_takes_few_writes() {
     let directory = tempfile::tempdir().unwrap();
     let [own, _] = pair(&directory);
     for (bytes, expected) in [(PAGE_BYTES, 1), (COALESCED_BYTES / 2, 1), (2 * COALESCED_BYTES, 3)] {
-        let Some(before) = writes() else { return eprintln!("skipped: this kernel does not count the writes of a thread") };
+        let before = writes().expect("the kernel has no per-task I/O accounting");
         own.execute("INSERT INTO rows VALUES (NULL, zeroblob(?1))", [bytes as i64]).unwrap();
         assert_eq!(writes(), Some(before + expected), "{bytes}");
     }
