@@ -9,9 +9,9 @@
 mod containerd;
 mod fixture;
 
-use std::{fs, path::Path};
+use std::fs;
 
-use containerd::{Containerd, PLUGINS, boot};
+use containerd::{Containerd, boot};
 use fixture::{Kubectl, SIZE, Server, in_terminal, job, newest_kubectl, objects::object, text};
 use piecework_harness::{host_test, main};
 use piecework_runtime::linux::{directories::Directories, traces};

@@ -61,7 +61,7 @@ fn list_runs(k: &Kubectl, cron_job: &str) -> String {
     k.jsonpath(&["jobs"], &format!(r"{{{jobs}.metadata.annotations.batch\.kubernetes\.io/cronjob-scheduled-timestamp}}"))
 }
 
-#[host_test(Root)]
+#[host_test(Program("cc"))]
 fn an_edited_schedule_never_fires_for_a_time_before_the_edit() {
     // Both edits move the daily run to 13:00 UTC, an hour before they are made.
     let edits = [
@@ -105,7 +105,7 @@ fn create_nightly_cron_jobs(k: &Kubectl) {
     k.apply(&manifest.replace("name: nightly", "name: once\n  annotations: {piecework.dev/daylight-saving: once-a-day}"));
 }
 
-#[host_test(Root)]
+#[host_test(Program("cc"))]
 fn a_repeated_time_runs_twice_with_an_event_or_once_by_annotation() {
     let host = Host::new("2026-10-25T00:00:00Z");
     let (mut server, k) = host.start_server(&[]);
@@ -125,7 +125,7 @@ fn a_repeated_time_runs_twice_with_an_event_or_once_by_annotation() {
     server.kill();
 }
 
-#[host_test(Root)]
+#[host_test(Program("cc"))]
 fn a_skipped_time_gets_an_event_or_runs_by_annotation() {
     let host = Host::new("2026-03-28T12:00:00Z");
     let (mut server, k) = host.start_server(&[]);
@@ -139,7 +139,7 @@ fn a_skipped_time_gets_an_event_or_runs_by_annotation() {
     server.kill();
 }
 
-#[host_test(Root)]
+#[host_test(Program("cc"))]
 fn a_frequent_indexed_cron_job_with_the_longest_name_gets_pods() {
     let host = Host::new("2026-01-10T12:00:00Z");
     let (mut server, k) = host.start_server(&[]);

@@ -8,7 +8,6 @@ mod support;
 use std::{
     fs,
     net::{Ipv4Addr, SocketAddrV4},
-    path::Path,
     process::Command,
 };
 
