@@ -32,6 +32,12 @@ impl Host {
         fs::rename(next, clock).unwrap();
     }
 
+    /// Sets the clock and wakes all CronJobs. The controller would take 30 s to notice the jump.
+    fn advance_clock(&self, k: &Kubectl, time: &str) {
+        self.set_clock(time);
+        k.ok(&["annotate", "cronjobs", "--all", "--overwrite", &format!("woken-at={time}")]);
+    }
+
     fn start_server(&self, arguments: &[&str]) -> (Server, Kubectl) {
         let directory = self.directory.path();
         let mut command = Command::new(fixture::PIECEWORK);
@@ -89,7 +95,7 @@ fn an_edited_schedule_never_fires_for_a_time_before_the_edit() {
             k.ok(&["create", "job", name, &format!("--from=cronjob/{name}")]);
             wait_for_event(&k, name, "UnexpectedJob");
         }
-        host.set_clock("2026-01-11T14:00:00Z");
+        host.advance_clock(&k, "2026-01-11T14:00:00Z");
         for (name, _, run) in edits {
             wait_for_run(&k, name, "2026-01-11T13:00:00Z");
             assert_eq!(list_runs(&k, name), run, "controller down: {controller_is_down}");
@@ -110,7 +116,7 @@ fn a_repeated_time_runs_twice_with_an_event_or_once_by_annotation() {
     let host = Host::new("2026-10-25T00:00:00Z");
     let (mut server, k) = host.start_server(&[]);
     create_nightly_cron_jobs(&k);
-    host.set_clock("2026-10-25T00:30:00Z");
+    host.advance_clock(&k, "2026-10-25T00:30:00Z");
     for name in ["nightly", "once"] {
         wait_for_run(&k, name, "2026-10-25T00:30:00Z");
     }
@@ -144,7 +150,7 @@ fn a_frequent_indexed_cron_job_with_the_longest_name_gets_pods() {
     let host = Host::new("2026-01-10T12:00:00Z");
     let (mut server, k) = host.start_server(&[]);
     k.apply(include_str!("cases/cron-long-name.yaml"));
-    host.set_clock("2026-01-10T12:10:00Z");
+    host.advance_clock(&k, "2026-01-10T12:10:00Z");
     let hostname = k.watch_until(&["pods"], "{.spec.hostname}", |line| !line.is_empty()).unwrap();
     assert_eq!(hostname.len(), 63, "{hostname}");
     server.kill();
