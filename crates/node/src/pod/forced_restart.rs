@@ -1,7 +1,9 @@
 //! Restarts that override a container's restart policy: after a change of its image, and when a
 //! `RestartAllContainers` rule matches (KEP-5532).
 
+use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Container, PodSpec};
+use piecework_runtime::Exit;
 use serde::{Deserialize, Serialize};
 
 use super::attempt::AttemptState;
@@ -21,7 +23,7 @@ pub enum ForcedRestart {
 
 /// Begins or continues a restart of all containers. Returns true while nothing may start.
 pub fn restart_all(pod_spec: &PodSpec, observed: &Observed, actions: &mut Vec<PodAction>) -> bool {
-    if spec::roles(pod_spec).any(|(role, container)| is_triggered(pod_spec, role, container, observed)) {
+    if spec::roles(pod_spec).any(|(role, container)| find_trigger(pod_spec, role, container, observed).is_some()) {
         actions.push(PodAction::RestartAll);
         return true;
     }
@@ -32,10 +34,18 @@ pub fn restart_all(pod_spec: &PodSpec, observed: &Observed, actions: &mut Vec<Po
     observed.live().any(|(_, _, known)| known.forced_restart == marked)
 }
 
-fn is_triggered(pod_spec: &PodSpec, role: Role, container: &Container, observed: &Observed) -> bool {
-    let Some((_, last)) = observed.containers.get(&container.name).and_then(|known| known.attempts.last_key_value()) else { return false };
-    let AttemptState::Exited(exit) = &last.state else { return false };
-    last.forced_restart.is_none() && Policy::of(pod_spec, role, container).restarts_all(exit.exit_code)
+/// Whether an exit before `time` calls for a restart of all containers that has not begun yet.
+pub fn is_triggered_before(pod_spec: &PodSpec, observed: &Observed, time: Timestamp) -> bool {
+    let mut triggers = spec::roles(pod_spec).filter_map(|(role, container)| find_trigger(pod_spec, role, container, observed));
+    triggers.any(|exit| !exit.lost && exit.finished_at < time)
+}
+
+fn find_trigger<'a>(pod_spec: &PodSpec, role: Role, container: &Container, observed: &'a Observed) -> Option<&'a Exit> {
+    let (_, last) = observed.containers.get(&container.name)?.attempts.last_key_value()?;
+    let AttemptState::Exited(exit) = &last.state else { return None };
+    // Stopping a sidecar for a host shutdown must not repeat the work of finished containers.
+    let stopped_by_agent = last.forced_restart.is_some() || (role == Role::Sidecar && last.interrupted);
+    (!stopped_by_agent && Policy::of(pod_spec, role, container).restarts_all(exit.exit_code)).then_some(exit)
 }
 
 #[cfg(test)]

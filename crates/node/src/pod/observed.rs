@@ -341,8 +341,9 @@ impl Observed {
                 }
             }
             Observation::RestartForced { container, cause } => {
-                let newest = self.containers.get_mut(&container).and_then(|known| known.attempts.values_mut().next_back());
-                if let Some(attempt) = newest.filter(|attempt| attempt.is_live() || cause == ForcedRestart::AllContainers) {
+                // Not only the newest: a start in flight is forgotten if it fails.
+                let attempts = self.containers.get_mut(&container).into_iter().flat_map(|known| known.attempts.values_mut());
+                for attempt in attempts.filter(|attempt| attempt.is_live() || cause == ForcedRestart::AllContainers) {
                     attempt.forced_restart = attempt.forced_restart.max(Some(cause));
                 }
             }

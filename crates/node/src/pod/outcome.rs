@@ -8,9 +8,9 @@ use k8s_openapi::api::core::v1::{Pod, PodSpec};
 use piecework_runtime::Exit;
 
 use super::attempt::{AttemptState, Hook};
-use super::initialization;
 use super::observed::{Container, Evicted, FAILED_MOUNT, Observation, Observed, Refusal, Refused, Volumes};
 use super::spec::{self, Policy, Role};
+use super::{forced_restart, initialization};
 use crate::limits::{
     BACKOFF_BASE_SECONDS, BACKOFF_CAP_SECONDS, BACKOFF_RESET_SECONDS, CLAIM_BACKOFF_CAP_SECONDS, MISSING_RETRY_SECONDS,
     MOUNT_BACKOFF_BASE_SECONDS, MOUNT_BACKOFF_CAP_SECONDS, PULL_ERROR_SECONDS,
@@ -132,6 +132,12 @@ pub fn natural_ending(pod_spec: &PodSpec, observed: &Observed) -> Option<Ending>
     let failed = Ending { succeeded: false, reason: None, message: None };
     if failed_by_shutdown(pod_spec, observed) {
         return Some(Ending { succeeded: false, reason: Some(SHUTDOWN_REASON.into()), message: Some(SHUTDOWN_MESSAGE.into()) });
+    }
+    // Several exits can be observed at once, for example after an agent restart.
+    if observed.stopping_since.is_none()
+        && last_exit(pod_spec, observed).is_some_and(|last| forced_restart::is_triggered_before(pod_spec, observed, last))
+    {
+        return None;
     }
     if let Some((role, container)) = initialization::current(pod_spec, observed) {
         let next = next(Policy::of(pod_spec, role, container), observed.containers.get(&container.name));

@@ -7,6 +7,7 @@ use piecework_runtime::SandboxStatus;
 use serde_json::json;
 
 use super::cases::{at, exited, observed, pod, running};
+use super::forced_restart::ForcedRestart;
 use super::join::join;
 use super::observed::{Observation, Observed};
 use super::record::Record;
@@ -103,4 +104,50 @@ fn a_recreated_sandbox_does_not_revive_a_finished_pod() {
         assert!(due(&pod, &known).is_empty());
         assert_eq!(status(&pod, &known, at(100)).phase.as_deref(), Some(phase));
     }
+}
+
+/// Any failure of the sidecar `s` restarts all containers.
+fn pod_with_watchdog(policy: &str, containers: &[&str]) -> Pod {
+    let rules = json!([{"action": "RestartAllContainers", "exitCodes": {"operator": "NotIn", "values": [0]}}]);
+    pod(
+        policy,
+        containers,
+        json!({"initContainers": [{"name": "i"}, {"name": "s", "restartPolicy": "Always", "restartPolicyRules": rules}]}),
+    )
+}
+
+#[test]
+fn a_sidecar_stopped_by_the_shutdown_does_not_restart_finished_containers() {
+    let pod = pod_with_watchdog("OnFailure", &["a", "b"]);
+    let started = vec![exited("i", 0, 0, 0, 1), running("s", 0, 1), running("a", 0, 2), running("b", 0, 2)];
+    let stopped = vec![SHUTDOWN, exited("a", 0, 0, 2, 5), exited("b", 0, 143, 2, 5), exited("s", 0, 143, 1, 6)];
+    let mut known = restart_agent(&pod, &observed([started, stopped].concat()));
+    confirm_sandbox(&mut known, 50);
+    assert_eq!(due(&pod, &known), ["i"]);
+    known.apply(exited("i", 1, 0, 50, 51));
+    known.apply(running("s", 1, 51));
+    assert_eq!(due(&pod, &known), ["b"]);
+}
+
+#[test]
+fn a_sidecar_restarts_all_containers_only_if_it_exited_before_the_pod_finished() {
+    let pod = pod_with_watchdog("Never", &["a"]);
+    for (sidecar_exit, restarts, phase) in [(4, true, "Running"), (6, false, "Failed")] {
+        let known = observed(vec![exited("i", 0, 0, 0, 1), exited("s", 0, 88, 1, sidecar_exit), exited("a", 0, 1, 2, 5)]);
+        assert_eq!(step(Some(&pod), &known, at(100)).contains(&PodAction::RestartAll), restarts);
+        assert_eq!(status(&pod, &known, at(100)).phase.as_deref(), Some(phase));
+    }
+}
+
+#[test]
+fn restarting_all_containers_reruns_init_even_if_a_start_in_flight_fails() {
+    let pod = pod_with_watchdog("OnFailure", &["a"]);
+    let mut known = observed(vec![exited("i", 0, 0, 0, 1), exited("a", 0, 1, 2, 3), exited("s", 0, 88, 1, 4)]);
+    known.apply(Observation::Starting { container: "a".into(), attempt: 1, id: "u_a_1".into() });
+    for name in ["i", "s", "a"] {
+        known.apply(Observation::RestartForced { container: name.into(), cause: ForcedRestart::AllContainers });
+    }
+    let (reason, message) = ("CreateContainerError", String::new());
+    known.apply(Observation::StartRefused { container: "a".into(), attempt: 1, reason, message, at: at(5) });
+    assert_eq!(due(&pod, &known), ["i"]);
 }
