@@ -107,9 +107,6 @@ fn security(from: &Ingredients<'_>) -> Security {
     let capabilities = own.and_then(|own| own.capabilities.as_ref());
     let of_pod = from.pod.spec.as_ref().and_then(|spec| spec.security_context.as_ref());
     let profile = own.and_then(|own| own.seccomp_profile.as_ref()).or_else(|| of_pod?.seccomp_profile.as_ref());
-    let app_armor = own.and_then(|own| own.app_armor_profile.as_ref()).or_else(|| of_pod?.app_armor_profile.as_ref());
-    let annotated =
-        from.pod.metadata.annotations.as_ref().and_then(|all| all.get(&format!("{APP_ARMOR_OF_CONTAINER}{}", from.container.name)));
     Security {
         read_only_root: own.and_then(|own| own.read_only_root_filesystem) == Some(true),
         add_capabilities: capabilities.and_then(|list| list.add.clone()).unwrap_or_default(),
@@ -123,8 +120,47 @@ fn security(from: &Ingredients<'_>) -> Security {
             Some(("Localhost", Some(name))) => Seccomp::Localhost(from.seccomp_profiles.join(name)),
             _ => Seccomp::RuntimeDefault,
         },
-        without_app_armor: app_armor.is_some_and(|profile| profile.type_ == "Unconfined")
-            || annotated.is_some_and(|name| name == "unconfined"),
+        without_app_armor: disables_app_armor(from.pod, from.container),
         only_named_groups: of_pod.and_then(|of_pod| of_pod.supplemental_groups_policy.as_deref()) == Some("Strict"),
+    }
+}
+
+/// As on a kubelet, the container's field overrides its annotation, which overrides the Pod's field.
+fn disables_app_armor(pod: &Pod, container: &Container) -> bool {
+    if let Some(profile) = container.security_context.as_ref().and_then(|context| context.app_armor_profile.as_ref()) {
+        return profile.type_ == "Unconfined";
+    }
+    let annotation = pod.metadata.annotations.as_ref().and_then(|all| all.get(&format!("{APP_ARMOR_OF_CONTAINER}{}", container.name)));
+    if let Some(profile) = annotation.filter(|profile| !profile.is_empty()) {
+        return profile == "unconfined";
+    }
+    let profile = pod.spec.as_ref().and_then(|spec| spec.security_context.as_ref()?.app_armor_profile.as_ref());
+    profile.is_some_and(|profile| profile.type_ == "Unconfined")
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn the_most_specific_app_armor_setting_applies() {
+        let context = |profile: Option<&str>| json!({"appArmorProfile": profile.map(|profile| json!({"type": profile}))});
+        for (of_container, annotation, of_pod, disabled) in [
+            (Some("RuntimeDefault"), "unconfined", None, false),
+            (None, "runtime/default", Some("Unconfined"), false),
+            (None, "unconfined", Some("RuntimeDefault"), true),
+            (None, "", Some("Unconfined"), true),
+            (None, "", None, false),
+        ] {
+            let pod = json!({
+                "metadata": {"annotations": {"container.apparmor.security.beta.kubernetes.io/c": annotation}},
+                "spec": {"securityContext": context(of_pod), "containers": [{"name": "c", "securityContext": context(of_container)}]},
+            });
+            let pod: Pod = serde_json::from_value(pod).unwrap();
+            assert_eq!(disables_app_armor(&pod, &pod.spec.as_ref().unwrap().containers[0]), disabled, "{pod:?}");
+        }
     }
 }
