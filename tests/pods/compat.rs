@@ -33,7 +33,7 @@ fn fields_without_effect(k: &Kubectl) {
     let output = k.with_manifest(&["create", "-f", "-"], &read_case("inert-fields"));
     let messages = text(&output);
     assert!(output.status.success(), "{messages}");
-    for field in ["appArmorProfile", "seLinuxOptions", "loadBalancerSourceRanges", "externalName"] {
+    for field in ["appArmorProfile", "seLinuxOptions", "NET_BIND", "loadBalancerSourceRanges", "externalName"] {
         assert!(messages.lines().any(|line| line.contains("Warning: ") && line.contains(field)), "{field}: {messages}");
     }
     k.wait("condition=complete", "job/inert-fields");

@@ -258,8 +258,8 @@ fn admit(state: &State, write: &Write<'_>, old: &Value, mut new: Value) -> Outco
             (Vec::new(), validation::approval_update(kind, &new, old))
         }
         Part::EphemeralContainers => {
-            strategy::prepare_ephemeral_update(kind, &mut new, old);
-            (Vec::new(), validation::ephemeral_update(kind, &new, old))
+            let warnings = strategy::prepare_ephemeral_update(kind, &mut new, old);
+            (warnings, validation::ephemeral_update(kind, &new, old))
         }
         Part::Finalize => {
             strategy::prepare_finalize(kind, &mut new, old);

@@ -11,6 +11,7 @@ mod pod;
 mod pod_status;
 mod pod_warnings;
 mod port_warnings;
+mod security_warnings;
 mod service;
 pub mod warnings;
 
@@ -258,8 +259,8 @@ fn date_conditions(new: &mut Value, old: &Value, now: Timestamp) {
     }
 }
 
-/// `pods/NAME/ephemeralcontainers`: only `spec.ephemeralContainers` changes.
-pub fn prepare_ephemeral_update(kind: &Kind, new: &mut Value, old: &Value) {
+/// `pods/NAME/ephemeralcontainers`: only `spec.ephemeralContainers` changes. Returns warnings.
+pub fn prepare_ephemeral_update(kind: &Kind, new: &mut Value, old: &Value) -> Vec<String> {
     let wanted = new["spec"].get("ephemeralContainers").cloned();
     *new = old.clone();
     if let Some(spec) = new["spec"].as_object_mut() {
@@ -270,6 +271,7 @@ pub fn prepare_ephemeral_update(kind: &Kind, new: &mut Value, old: &Value) {
         let generation = old["metadata"]["generation"].as_i64().unwrap_or(0);
         metadata_map(new).insert("generation", json!(generation + 1));
     }
+    security_warnings::collect(new, "")
 }
 
 /// `namespaces/NAME/finalize`: everything but the status changes, also `spec.finalizers`. An empty list is none.

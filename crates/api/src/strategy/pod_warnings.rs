@@ -4,7 +4,7 @@
 //! that
 //! `supported` refuses.
 
-use super::{path_overlaps, port_warnings};
+use super::{path_overlaps, port_warnings, security_warnings};
 use crate::{meta, names, quantity::Quantity};
 use piecework_json::Value;
 use std::{collections::BTreeSet, net::IpAddr};
@@ -43,25 +43,13 @@ pub fn pod(pod: &Value) -> Vec<String> {
     warnings
 }
 
-/// Reports AppArmor and SELinux settings that are accepted but add no confinement.
-fn warn_of_security_modules(spec: &Value, path: &str, warnings: &mut Vec<String>) {
-    let containers = ["initContainers", "containers"].into_iter().filter_map(|list| spec[list].as_array()).flatten();
-    let contexts: Vec<&Value> = containers.chain([spec]).map(|owner| &owner["securityContext"]).collect();
-    if contexts.iter().any(|context| context["appArmorProfile"]["type"] == "RuntimeDefault") {
-        warnings.push(format!("{path}: appArmorProfile RuntimeDefault takes effect only where piecework uses a CRI runtime"));
-    }
-    if contexts.iter().any(|context| context["seLinuxOptions"].as_object().is_some_and(|options| !options.is_empty())) {
-        warnings.push(format!("{path}: seLinuxOptions has no effect: piecework does not set SELinux labels"));
-    }
-}
-
 /// A template; `before` is its path with a dot at the end.
 pub fn template(template: &Value, before: &str) -> Vec<String> {
     let (annotations, spec) = (&template["metadata"]["annotations"], &template["spec"]);
     let (noted, path) = (format!("{before}metadata.annotations"), format!("{before}spec"));
     let mut warnings = vec![];
     nodes(spec, &path, &mut warnings);
-    warn_of_security_modules(spec, &path, &mut warnings);
+    warnings.extend(security_warnings::collect(template, before));
     for (key, why) in OLD_ANNOTATIONS.iter().filter(|(key, _)| !annotations[*key].is_null()) {
         warnings.push(format!("{noted}[{key}]: {why}"));
     }
@@ -98,7 +86,7 @@ pub(super) fn list<'a>(object: &'a Value, field: &str) -> &'a [Value] {
 }
 
 /// Every container with its path.
-fn containers<'a>(spec: &'a Value, path: &str) -> Vec<(&'a Value, String)> {
+pub(super) fn containers<'a>(spec: &'a Value, path: &str) -> Vec<(&'a Value, String)> {
     let mut all = vec![];
     for field in ["initContainers", "containers", "ephemeralContainers"] {
         all.extend(list(spec, field).iter().enumerate().map(|(index, container)| (container, format!("{path}.{field}[{index}]"))));
