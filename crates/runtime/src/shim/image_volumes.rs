@@ -18,7 +18,7 @@ use std::{
 use nix::{
     errno::Errno,
     sys::{
-        stat::{Mode, SFlag, UtimensatFlags, mknod, utimensat},
+        stat::{Mode, SFlag, UtimensatFlags, fstat, mknod, utimensat},
         time::TimeSpec,
     },
     unistd::{Whence, lseek},
@@ -61,15 +61,23 @@ impl ImageVolume {
         let populate = || -> io::Result<bool> {
             let (root, target) = (Path::new("/"), Path::new(&self.target));
             inside_root::make_directories(root, target)?;
-            let source = fs::read_link(descriptor_path(&inside_root::find(root, target)?))?;
-            if source == root || fs::metadata(&source)?.dev() != fs::metadata(root)?.dev() {
-                return Ok(false);
-            }
+            let Some(source) = locate_in_image(&inside_root::find(root, target)?)? else { return Ok(false) };
             copy_tree(&source, &descriptor_path(&self.tree).join("."))?;
             Ok(true)
         };
         populate().context(|| format!("populate image volume {}", self.target))
     }
+}
+
+/// Returns the path of `directory` if it is below the root and on the root filesystem, which no
+/// other container can modify during the copy.
+fn locate_in_image(directory: &OwnedFd) -> io::Result<Option<PathBuf>> {
+    // Check the descriptor: another container can replace a path in the Pod's `/dev/shm`.
+    if fstat(directory.as_raw_fd())?.st_dev != fs::metadata("/")?.dev() {
+        return Ok(None);
+    }
+    let path = fs::read_link(descriptor_path(directory))?;
+    Ok(path.parent().is_some().then_some(path))
 }
 
 fn descriptor_path(descriptor: &OwnedFd) -> PathBuf {
@@ -142,4 +150,21 @@ fn copy_metadata(from: &Path, to: &Path, metadata: &Metadata) -> io::Result<()> 
     let accessed = TimeSpec::new(metadata.atime(), metadata.atime_nsec());
     let modified = TimeSpec::new(metadata.mtime(), metadata.mtime_nsec());
     Ok(utimensat(None, to, &accessed, &modified, UtimensatFlags::NoFollowSymlink)?)
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+
+    #[test]
+    fn a_shared_directory_is_skipped_even_if_its_path_now_leads_into_the_image() {
+        let shared = tempfile::tempdir_in("/dev/shm").unwrap();
+        let path = shared.path().join("volume");
+        fs::create_dir(&path).unwrap();
+        let directory = OwnedFd::from(File::open(&path).unwrap());
+        fs::remove_dir(&path).unwrap();
+        symlink("/", fs::read_link(descriptor_path(&directory)).unwrap()).unwrap();
+        assert_eq!(locate_in_image(&directory).unwrap(), None);
+    }
 }
