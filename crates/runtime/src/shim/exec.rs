@@ -4,15 +4,16 @@
 //! Never: enters the container's mount namespace itself (its child does); a program with more rights than the container's own.
 
 use std::{
-    fs,
+    fs::{self, File},
     os::{
-        fd::{AsFd, BorrowedFd, OwnedFd},
+        fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd},
         unix::net::UnixStream,
     },
     path::Path,
 };
 
 use nix::{
+    fcntl::{FcntlArg, fcntl},
     poll::{PollFd, PollFlags, PollTimeout, poll},
     sched::{CloneFlags, setns},
     sys::prctl,
@@ -40,6 +41,10 @@ use crate::{
     },
 };
 
+/// Shims of one container that stay after an exec to serve the 32-bit sockets of its background
+/// processes. On older kernels a zombie keeps a shim too, and every probe can leave one.
+const MAX_LINGERING_SHIMS: i64 = 32;
+
 /// Runs one program in the container of `directory`; the exit code of the shim process.
 pub fn run(directory: &Path, control: UnixStream) -> u8 {
     let mut listener = None;
@@ -57,10 +62,21 @@ pub fn run(directory: &Path, control: UnixStream) -> u8 {
     let _ = control::say(&control, &last);
     drop(control);
     // Processes that the program left in the background still use its filter.
+    let Some(_slot) = claim_lingering_slot(&directory.join(records::RUNNING)) else { return 0 };
     while let Some(active) = listener {
         listener = wait_for([Some(active.poll_fd())]).ok().and_then(|[events]| active.handle(events, None));
     }
     0
+}
+
+/// Locks one of the first `MAX_LINGERING_SHIMS` bytes of `record` until the result is dropped.
+fn claim_lingering_slot(record: &Path) -> Option<File> {
+    let file = File::options().write(true).open(record).ok()?;
+    let is_claimed = (0..MAX_LINGERING_SHIMS).any(|slot| {
+        let lock = libc::flock { l_type: libc::F_WRLCK as i16, l_whence: libc::SEEK_SET as i16, l_start: slot, l_len: 1, l_pid: 0 };
+        fcntl(file.as_raw_fd(), FcntlArg::F_OFD_SETLK(&lock)).is_ok()
+    });
+    is_claimed.then_some(file)
 }
 
 struct Started {
@@ -192,4 +208,17 @@ fn wait_for<const N: usize>(fds: [Option<PollFd<'_>>; N]) -> nix::Result<[PollFl
     }
     let mut present = present.into_iter();
     Ok(fds.map(|fd| fd.and_then(|_| present.next()?.revents()).unwrap_or(PollFlags::empty())))
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+
+    #[test]
+    fn lingering_slots_are_limited() {
+        let record = tempfile::NamedTempFile::new().unwrap();
+        let _slots: Vec<File> = (0..MAX_LINGERING_SHIMS).map(|_| claim_lingering_slot(record.path()).unwrap()).collect();
+        assert!(claim_lingering_slot(record.path()).is_none());
+    }
 }
