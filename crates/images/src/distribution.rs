@@ -14,7 +14,7 @@ use crate::{
 use http_auth::ChallengeRef;
 use reqwest::{
     Method, Request, RequestBuilder, Response, StatusCode, Url,
-    header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE, HOST, LOCATION, RANGE, WWW_AUTHENTICATE},
+    header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE, HOST, HeaderMap, LOCATION, RANGE, WWW_AUTHENTICATE},
 };
 use serde::Deserialize;
 use std::sync::{
@@ -212,7 +212,9 @@ impl Repository {
         // A challenge of the registry as a whole names some example, or nothing.
         let (own, named) = (name.map(|name| format!("repository:{name}:pull")), parameter("scope").unwrap_or_default());
         let scopes: Vec<&str> = named.split_whitespace().filter(|scope| Some(*scope) != own.as_deref()).chain(own.as_deref()).collect();
-        let response = match self.request_token(&realm, parameter("service").as_deref(), &scopes, login).await {
+        // Without a name the challenge is from a redirect's target, which must not get the headers.
+        let headers = if name.is_some() { self.endpoint.settings.headers.clone() } else { HeaderMap::new() };
+        let response = match self.request_token(&realm, parameter("service").as_deref(), &scopes, login, headers).await {
             // They have many ways to say that a login is wrong, Docker Hub also "too many requests". Another one, or none, may do.
             Err(Refusal::Status { status, .. })
                 if status.is_client_error() && (login.is_some() || status != StatusCode::TOO_MANY_REQUESTS) =>
@@ -227,9 +229,15 @@ impl Repository {
     }
 
     /// Uses Docker's GET protocol, or OAuth 2 for refresh tokens and for servers without GET.
-    async fn request_token(&self, realm: &str, service: Option<&str>, scopes: &[&str], login: Option<&Login>) -> Result<Response, Refusal> {
+    async fn request_token(
+        &self,
+        realm: &str,
+        service: Option<&str>,
+        scopes: &[&str],
+        login: Option<&Login>,
+        mut headers: HeaderMap,
+    ) -> Result<Response, Refusal> {
         let service = service.map(|service| ("service", service));
-        let mut headers = self.endpoint.settings.headers.clone();
         headers.remove(HOST);
         let grant = match login {
             Some((user, token)) if user.is_empty() => vec![("grant_type", "refresh_token"), ("refresh_token", token.as_str())],

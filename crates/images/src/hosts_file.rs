@@ -117,7 +117,8 @@ impl HostsFile {
         };
         let mut mirrors = Vec::new();
         for (address, table) in hosts {
-            let settings = parse_settings(table, directory).map_err(|reason| format!("host {address:?}: {reason}"))?;
+            let without_credentials = address.rsplit('@').next().unwrap_or_default();
+            let settings = parse_settings(table, directory).map_err(|reason| format!("host {without_credentials:?}: {reason}"))?;
             mirrors.push((address, settings));
         }
         Ok(Self { mirrors, server, server_settings: parse_settings(root.into(), directory)? })
@@ -125,6 +126,10 @@ impl HostsFile {
 }
 
 fn parse_settings(table: toml::Value, directory: &Path) -> Result<HostSettings, String> {
+    // The decoder's own message would quote the value, and Pod authors see these errors.
+    if table.get("header").is_some_and(|header| !header.is_table()) {
+        return Err("`header` must be a table".into());
+    }
     let table = HostTable::deserialize(table).map_err(|error| error.to_string().trim().replace('\n', " "))?;
     for key in table.unknown.keys() {
         tracing::warn!(key, directory = %directory.display(), "ignoring an unknown key in hosts.toml");

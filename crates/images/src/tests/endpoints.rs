@@ -51,6 +51,8 @@ fn hosts_files_are_read_as_by_containerd() {
     for (hosts, expected) in [
         ("[header]\nx = hunter2", "hosts.toml is invalid: line 2"),
         ("[host.m]\ncapabilities = ['fetch']", "unknown capability \"fetch\""),
+        ("header = 'Authorization: hunter2'", "`header` must be a table"),
+        ("[host.'https://ann:hunter2@m']\nskip_verify = 1", "skip_verify"),
         ("skip_verify = 'yes'", "skip_verify"),
         ("dial_timeout = 'soon'", "dial_timeout"),
         ("server = 'ftp://m'", "invalid registry address"),
@@ -132,6 +134,22 @@ async fn a_mirror_gets_headers_and_pull_secrets_but_other_servers_do_not() {
     pull(work.path(), &format!("{hosts}header.Authorization = '{BASIC}'"), Keyring::default()).await.unwrap();
     pull(work.path(), &hosts, keyring("registry.invalid", ROBOT)).await.unwrap();
     pull(work.path(), &hosts, keyring("unrelated.invalid", ROBOT)).await.unwrap_err();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_token_service_of_a_redirect_target_gets_no_configured_headers() {
+    let work = tempfile::tempdir().unwrap();
+    let (sender, received) = std::sync::mpsc::channel();
+    let tokens = serve(move |_, authorization, stream| {
+        sender.send(authorization.map(str::to_owned)).unwrap();
+        reply(stream, "200 OK", br#"{"token": "t"}"#);
+    });
+    let target = serve(move |_, _, stream| reply(stream, &challenge(&tokens), b""));
+    let registry = serve(move |path, _, stream| reply(stream, &format!("302 Found\r\nLocation: http://{target}{path}"), b""));
+    let hosts = format!("server = 'http://{registry}'\nheader.Authorization = '{BASIC}'");
+    pull(work.path(), &hosts, Keyring::default()).await.unwrap_err();
+    let seen: Vec<Option<String>> = received.try_iter().collect();
+    assert!(!seen.is_empty() && seen.iter().all(Option::is_none), "{seen:?}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
