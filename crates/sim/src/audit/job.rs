@@ -116,7 +116,7 @@ impl Audit {
                         format!("Job {name}: Pod {} ({}) is noted as {list}", pod.name, pod.phase),
                     );
                 }
-                pod.mark_noted(job, succeeded);
+                pod.mark_noted(job, succeeded, failing);
             }
             let mut left = 0;
             for uid in old.difference(&new) {

@@ -22,6 +22,9 @@ pub enum Counts {
     /// Taken from its Job before it was noted. It counts only if a sync that still saw it as the
     /// Job's Pod notes it afterwards (spec/jobs.md 4.12).
     IfNotedLater,
+    /// Taken from its Job while it was active. Its own outcome never counts; only a sync that
+    /// fails the Job, and with it all active Pods, may still note it.
+    IfJobFails,
     No,
 }
 
@@ -42,11 +45,15 @@ pub struct PodRecord {
 }
 
 impl PodRecord {
-    /// Resolves [`Counts::IfNotedLater`] when `job` notes this Pod.
-    pub(super) fn mark_noted(&mut self, job: &str, succeeded: bool) {
-        if let Some((_, counts @ Counts::IfNotedLater)) = self.counts.iter_mut().rfind(|(by, _)| by == job) {
-            *counts = if succeeded { Counts::Succeeded } else { Counts::Failed };
-        }
+    /// Resolves [`Counts::IfNotedLater`] and [`Counts::IfJobFails`] when `job` notes this Pod.
+    pub(super) fn mark_noted(&mut self, job: &str, succeeded: bool, job_is_failing: bool) {
+        let Some((_, counts)) = self.counts.iter_mut().rfind(|(by, _)| by == job) else { return };
+        *counts = match *counts {
+            Counts::IfNotedLater if succeeded => Counts::Succeeded,
+            Counts::IfNotedLater => Counts::Failed,
+            Counts::IfJobFails if job_is_failing && !succeeded => Counts::Failed,
+            unchanged => unchanged,
+        };
     }
 }
 
@@ -119,7 +126,12 @@ impl Audit {
         let noted = record.and_then(|record| record.noted.get(uid));
         if released || !selects(job, pod) {
             // Let go, which may be the same write as the last of its deletion. What was noted before may count.
-            return Ok(Some((job_uid.to_owned(), if noted.is_some() { Counts::Perhaps } else { Counts::IfNotedLater })));
+            let counts = match noted {
+                Some(_) => Counts::Perhaps,
+                None if terminal(pod) || deleting(pod) => Counts::IfNotedLater,
+                None => Counts::IfJobFails,
+            };
+            return Ok(Some((job_uid.to_owned(), counts)));
         }
         let as_failed = noted == Some(&false);
         if finished(job) {

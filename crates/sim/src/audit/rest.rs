@@ -64,7 +64,7 @@ impl Audit {
                     Counts::Succeeded => succeeded += 1,
                     Counts::Failed => failed += 1,
                     Counts::Perhaps => perhaps += 1,
-                    Counts::No | Counts::IfNotedLater => {}
+                    Counts::No | Counts::IfNotedLater | Counts::IfJobFails => {}
                 }
             }
             let fits = |counter: i64, truth: i64| counter >= truth && counter <= truth + perhaps;

@@ -225,6 +225,30 @@ fn a_pod_taken_from_its_job_counts_exactly_if_it_is_noted_later() {
     }
 }
 
+/// No sync can have seen this outcome on a Pod of the Job, however long it was delayed.
+#[test]
+fn the_outcome_of_a_pod_that_was_released_while_active_never_counts() {
+    let miscounted = Some("counters are the truth");
+    for (phase, list, interim, expected) in [
+        ("Succeeded", "succeeded", &[][..], miscounted),
+        ("Failed", "failed", &[][..], miscounted),
+        ("Running", "failed", &["FailureTarget"][..], None),
+    ] {
+        let mut history = History::default();
+        history.write(JOB, Some(job(json!({})))).unwrap();
+        history.write(POD, Some(pod("Running", true, false))).unwrap();
+        for phase in ["Running", phase] {
+            let mut released = pod(phase, false, false);
+            released["metadata"]["ownerReferences"] = json!([]);
+            history.write(POD, Some(released)).unwrap();
+        }
+        let noted = json!({"uncountedTerminatedPods": {list: ["pod"]}, "conditions": conditions(interim)});
+        history.write(JOB, Some(job(noted))).unwrap();
+        history.write(JOB, Some(job(json!({list: 1, "conditions": conditions(&["FailureTarget", "Failed"])})))).unwrap();
+        assert_eq!(history.audit.settle(&[], &[]).err().map(|violation| violation.law), expected, "{phase}");
+    }
+}
+
 const CRON_JOB: &str = "/batch/cronjobs/default/c";
 
 fn indexed(completions: u64, status: Value) -> (&'static str, Option<Value>) {
