@@ -38,6 +38,9 @@ const CHECKS: &[(&str, Check)] = &[
     ("port_forward", port_forward),
 ];
 
+/// Older clients use beta APIs for these checks, which are not served.
+const REQUIRE_KUBECTL_1_25: [&str; 2] = ["cron_jobs", "debug"];
+
 fn main() {
     let kubectls = fixture::kubectls();
     let (every, found) = (std::env::var_os("EVERY_KUBECTL").is_some(), kubectls.len());
@@ -45,7 +48,12 @@ fn main() {
         let rows = CHECKS.iter().enumerate().filter(move |(row, _)| every || has_turn(*row, place, found));
         rows.map(move |(_, (name, check))| (format!("kubectl {version} {name}"), program.clone(), *check))
     });
-    suite::run(&Arguments::from_args(), Server::start, checks);
+    let mut skipped = Vec::new();
+    for (version, _) in kubectls.iter().filter(|(_, program)| Kubectl::read_minor_version(program) < 25) {
+        eprintln!("skipping kubectl {version} {REQUIRE_KUBECTL_1_25:?}: requires kubectl 1.25");
+        skipped.extend(REQUIRE_KUBECTL_1_25.map(|name| format!("kubectl {version} {name}")));
+    }
+    suite::run_except(&Arguments::from_args(), Server::start, checks, &skipped);
 }
 
 /// Whether a row runs with the kubectl at this place among so many, oldest first. `tests/acceptance.rs` compares all versions.
@@ -306,10 +314,6 @@ fn create_job(k: &Kubectl) {
 }
 
 fn cron_jobs(k: &Kubectl) {
-    // kubectl before 1.21 knows only the beta of this kind.
-    if k.minor() < 25 {
-        return;
-    }
     assert_eq!(
         k.ok(&["create", "cronjob", "tick", "--image=busybox", "--schedule=0 3 * * *", "--", "echo", "tick"]),
         "cronjob.batch/tick created\n"
@@ -454,10 +458,6 @@ impl Drop for Killed {
 
 /// A container that is added to a Pod which runs, to look at what goes on there.
 fn debug(k: &Kubectl) {
-    // Before, it was another API.
-    if k.minor() < 25 {
-        return;
-    }
     let pod = running(k, "stuck", "exec sleep 100000");
     let container = k.jsonpath(&["pod", &pod], "{.spec.containers[0].name}");
     let target = format!("--target={container}");
