@@ -7,17 +7,18 @@
 #   v1: items are field 2
 #   v1beta1: items are field 1
 #
-# Requires micromamba, etcd, curl, openssl and python3.
+# Requires micromamba, curl, openssl and python3.
 set -euo pipefail
 work=$(mktemp -d) pids=()
-trap 'kill -9 "${pids[@]}" 2>/dev/null; wait 2>/dev/null; rm -rf "$work"' EXIT
+trap 'kill -9 "${pids[@]}" 2>/dev/null || true; wait 2>/dev/null; rm -rf "$work"' EXIT
 cd "$work"
-micromamba create -q -y -p "$work/env" --override-channels -c conda-forge kubernetes-server=1.34.3 >/dev/null
+micromamba create -q -y -p "$work/env" --override-channels -c conda-forge \
+  kubernetes-server=1.34.3 etcd=3.4.16 >/dev/null
 free_port() { python3 -c 'import socket; print(socket.create_server(("127.0.0.1", 0)).getsockname()[1])'; }
 etcd_url=http://127.0.0.1:$(free_port) port=$(free_port) token=$(openssl rand -hex 16)
 openssl genrsa -out key.pem 2048 2>/dev/null
 echo "$token,admin,1,system:masters" > tokens.csv
-etcd --listen-client-urls "$etcd_url" --advertise-client-urls "$etcd_url" \
+env/bin/etcd --listen-client-urls "$etcd_url" --advertise-client-urls "$etcd_url" \
   --listen-peer-urls "http://127.0.0.1:$(free_port)" >etcd.log 2>&1 &
 pids+=($!)
 env/bin/kube-apiserver --etcd-servers="$etcd_url" --bind-address=127.0.0.1 --secure-port="$port" \
