@@ -278,6 +278,7 @@ impl Content {
     }
 
     /// Unpacks the layers that are missing, then names the image. All blobs are there already.
+    /// The result lists only `references`, not the names that the image had before.
     pub fn complete(
         &self,
         adding: &Adding,
@@ -327,7 +328,8 @@ impl Content {
             }
             true
         })?;
-        let names = self.references()?;
+        let mut names = self.references()?;
+        names.references.retain(|name, _| references.contains(name));
         self.image(manifest_digest, &names)
     }
 

@@ -69,7 +69,8 @@ pub struct Image {
     /// Unpacked layers, lowest first.
     pub layers: Vec<PathBuf>,
     pub config: ImageConfig,
-    /// Every reference came from its registry, which can be asked again; false: the image, or a name of it, was imported.
+    /// Whether it can be pulled again, rather than having been imported. For a lookup by name this
+    /// describes that name; otherwise it holds only if all of the image's names were pulled.
     pub pulled: bool,
 }
 
@@ -238,10 +239,13 @@ impl ImageStore {
             let index = content.references()?;
             let Some(manifest) = find(&content, &index, &wanted)?.into_iter().next() else { return Ok(None) };
             // The name of an imported one must not go to whatever a registry has by that name.
-            let is_pulled = index.references.values().all(|named| named.pulled || named.manifest != manifest);
+            let is_pulled = match Reference::parse(&wanted).ok().and_then(|name| index.references.get(&name.to_string())) {
+                Some(named) => named.pulled,
+                None => index.references.values().all(|named| named.pulled || named.manifest != manifest),
+            };
             match content.image(&manifest, &index) {
                 Err(error) if is_pulled && content::is_damage(&error) => Ok(None),
-                found => found.map(Some),
+                found => Ok(Some(Image { pulled: is_pulled, ..found? })),
             }
         })
         .await?;

@@ -114,6 +114,13 @@ async fn pulls_from_a_registry() {
     assert_eq!(store.get(&by_digest).await.unwrap().unwrap().id, image.id);
     assert_eq!(store.pull(&by_digest).await.unwrap().id, image.id);
 
+    // Importing the same content under another name must not stop the tag from being refreshed.
+    assert_eq!(store.import(&source, Some("backup:1")).await.unwrap()[0].references, ["docker.io/library/backup:1"]);
+    assert!(store.get(&reference).await.unwrap().unwrap().pulled);
+    assert!(!store.get("backup:1").await.unwrap().unwrap().pulled);
+    assert!(!store.list().await.unwrap()[0].pulled, "garbage collection must keep the imported name");
+    store.remove("backup:1").await.unwrap();
+
     for (name, wanted, expected) in [
         ("no such tag", format!("{}/team/perl:6", registry.address), "not found in the registry"),
         ("no such repository", format!("{}/team/none:6", registry.address), "not found in the registry"),
