@@ -67,18 +67,19 @@ impl Refusal {
 
     /// For the user. A status comes with the words of the standard: programs such as Airflow look for them before they give a Pod up.
     pub fn explain(&self, registry: &str) -> String {
+        if let Refusal::Request(error) = self
+            && let Some(explanation) = explain_certificate_error(error, registry)
+        {
+            return explanation;
+        }
         match self {
             Refusal::Request(error) if is_plain_http(error) => format!(
                 "the registry {registry} does not speak TLS; to allow plain HTTP, pass --insecure-registry {registry} or give it an \
                  http:// address in hosts.toml"
             ),
-            Refusal::Request(error) if matches!(find_tls_error(error), Some(rustls::Error::InvalidCertificate(_))) => format!(
-                "the certificate of the registry {registry} was rejected ({}); to trust a private CA or a self-signed certificate, save \
-                 it as {registry}/ca.crt in the --hosts-dir directory or set SSL_CERT_FILE",
-                with_causes(error)
-            ),
             Refusal::Request(error) if error.is_connect() => format!(
-                "the registry {registry} cannot be reached ({}); import the image instead, or name a registry that can be reached",
+                "the registry {registry} cannot be reached ({}); check the address, pass --insecure-registry if it serves only \
+                 plain HTTP, or import the image instead",
                 with_causes(error)
             ),
             Refusal::Request(error) if error.is_timeout() => format!("the registry {registry} did not answer in time (timeout)"),
@@ -98,6 +99,30 @@ impl Refusal {
             }
         }
     }
+}
+
+/// Describes a rejected server or client certificate, with the setting that corrects it.
+fn explain_certificate_error(error: &reqwest::Error, registry: &str) -> Option<String> {
+    use rustls::{AlertDescription as Alert, CertificateError as Invalid};
+
+    let cause = with_causes(error);
+    let advice = match find_tls_error(error)? {
+        rustls::Error::AlertReceived(Alert::BadCertificate | Alert::CertificateRequired | Alert::UnknownCA) => {
+            return Some(format!("the registry {registry} requires a valid client certificate ({cause}); set `client` in hosts.toml"));
+        }
+        rustls::Error::InvalidCertificate(
+            Invalid::Expired | Invalid::ExpiredContext { .. } | Invalid::NotValidYet | Invalid::NotValidYetContext { .. },
+        ) => "renew it, or correct this host's clock".to_owned(),
+        rustls::Error::InvalidCertificate(Invalid::NotValidForName | Invalid::NotValidForNameContext { .. }) => {
+            "reissue it with this address in subjectAltName".to_owned()
+        }
+        rustls::Error::InvalidCertificate(_) => format!(
+            "to trust a private CA or a self-signed certificate, set `ca` in the hosts.toml that lists this host; if there is none, save \
+             it as {registry}/ca.crt in the --hosts-dir directory or set SSL_CERT_FILE"
+        ),
+        _ => return None,
+    };
+    Some(format!("the certificate of the registry {registry} was rejected ({cause}); {advice}"))
 }
 
 /// Whether the server responded to a TLS handshake with something other than TLS.

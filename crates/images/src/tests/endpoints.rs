@@ -205,13 +205,17 @@ async fn certificates_are_verified_as_by_containerd() {
     let path = directory.display();
     let mutual = format!("    clientcas: [{path}/ca.crt]\n");
     for (served, options, cases) in [
-        ("self", "", vec![("ca = 'bundle.crt'", CONNECTED), ("", "UnknownIssuer"), ("ca = 'key'", "contains no PEM certificate")]),
+        (
+            "self",
+            "",
+            vec![("ca = 'bundle.crt'", CONNECTED), ("", "set `ca` in the hosts.toml"), ("ca = 'key'", "contains no PEM certificate")],
+        ),
         ("self-leaf", "", vec![("ca = ['ca.crt', 'self-leaf.crt']", CONNECTED)]),
         ("issued", "", vec![("ca = 'bundle.crt'", CONNECTED), ("ca = 'issued.crt'", CONNECTED), ("ca = 'impostor.crt'", "was rejected")]),
         ("issued-ca", "", vec![("ca = 'ca.crt'", CONNECTED), ("ca = 'impostor.crt'", "was rejected")]),
         ("issued-by-leaf", "", vec![("ca = 'self-leaf.crt'", "UnknownIssuer")]),
-        ("elsewhere", "", vec![("ca = 'elsewhere.crt'", "not valid for name")]),
-        ("expired", "", vec![("ca = 'expired.crt'", "Expired")]),
+        ("elsewhere", "", vec![("ca = 'elsewhere.crt'", "reissue it with this address")]),
+        ("expired", "", vec![("ca = 'expired.crt'", "renew it")]),
         ("client-only", "", vec![("ca = 'client-only.crt'", "InvalidPurpose")]),
         ("v1", "", vec![("skip_verify = true", CONNECTED)]),
         (
