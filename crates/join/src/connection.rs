@@ -168,7 +168,16 @@ pub(crate) fn error(doing: &str, error: kube::Error) -> Error {
         kube::Error::Api(status) if (400..500).contains(&status.code) && !matches!(status.code, 408 | 409 | 429) => {
             Error::Refused(format!("{doing}: the server answered {} {}", status.code, status.message))
         }
-        error => Error::Unreachable(format!("{doing}: {}", with_causes(&error))),
+        error => {
+            let cause = with_causes(&error);
+            // The rustls error is boxed by several layers; only the hint depends on its text.
+            let hint = if cause.contains("invalid peer certificate") {
+                "; check that --ca-cert-hash or --ca-file names the server's CA, and that its certificate is valid for --server"
+            } else {
+                ""
+            };
+            Error::Unreachable(format!("{doing}: {cause}{hint}"))
+        }
     }
 }
 

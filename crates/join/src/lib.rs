@@ -104,14 +104,16 @@ async fn try_once(options: &Options, files: &Files, clock: &Arc<dyn Clock>) -> R
         Some(stored) => options.trust.revalidate(stored)?,
         None => trust::find(&options.server, &options.trust, options.token.as_ref()).await?,
     };
-    if stored.as_ref() != Some(&ca_pem) {
-        files.write_authority(&ca_pem)?;
-    }
+    // Stored only with a node certificate, so that a failed join can be retried with another pin.
+    let store_ca = || if stored.as_ref() == Some(&ca_pem) { Ok(()) } else { files.write_authority(&ca_pem) };
     let own = Arc::new(Current::new(Purpose::Client.name()));
     let known = files.certificate(Purpose::Client)?;
     let usable = known.filter(|known| known.is_for(&request::user(&options.node_name)) && !known.expired(clock.now()));
     match usable {
-        Some(known) => own.set(known),
+        Some(known) => {
+            store_ca()?;
+            own.set(known);
+        }
         None => {
             let token = options.token.as_ref().ok_or_else(|| {
                 Error::Given("this machine has no certificate that is still good: a bootstrap token is needed (--token-file)".into())
@@ -119,6 +121,7 @@ async fn try_once(options: &Options, files: &Files, clock: &Arc<dyn Clock>) -> R
             let client = connection::with_token(&options.server, &ca_pem, token)?;
             let wanted = request::Wanted { purpose: Purpose::Client, node_name: &options.node_name, address: options.address };
             let issued = request::obtain(&client, &wanted).await?;
+            store_ca()?;
             files.write_certificate(Purpose::Client, &issued)?;
             own.set(issued);
         }

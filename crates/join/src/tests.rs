@@ -291,11 +291,14 @@ async fn only_pinned_cas_of_a_bundle_are_trusted() {
             let joined = try_once(&Options { trust, ..cluster.options(Some(TOKEN)) }, &files, &clock).await.map(|joined| joined.ca_pem);
             if pinned.contains(&cluster.ca.as_str()) {
                 assert_eq!(joined.unwrap(), pinned.concat(), "{source}");
+                assert_eq!(files.authority().unwrap(), Some(pinned.concat()), "{source}");
             } else {
                 let error = joined.unwrap_err().to_string();
-                assert!(error.contains("invalid peer certificate"), "{source}: {error}");
+                assert!(error.contains("invalid peer certificate") && error.contains("--ca-cert-hash"), "{source}: {error}");
+                let trust = Trust { certificate: None, hashes: vec![hash(&cluster.ca)] };
+                let retried = try_once(&Options { trust, ..cluster.options(Some(TOKEN)) }, &files, &clock).await;
+                assert_eq!(retried.unwrap().ca_pem, cluster.ca, "{source}");
             }
-            assert_eq!(files.authority().unwrap(), Some(pinned.concat()), "{source}");
         }
     }
 }
