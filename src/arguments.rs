@@ -208,7 +208,7 @@ pub struct TokenCreateOptions {
     /// Data directory of the server [default: as for `server`].
     #[arg(long, value_name = "DIR", conflicts_with = "kubeconfig")]
     pub data_dir: Option<PathBuf>,
-    /// How to reach the server [default: DIR/kubeconfig].
+    /// Kubeconfig of the server [default: $KUBECONFIG unless --data-dir is set, then DIR/kubeconfig].
     #[arg(long, value_name = "FILE")]
     pub kubeconfig: Option<PathBuf>,
     /// How long the token is good; 0s: until it is deleted.

@@ -18,7 +18,7 @@ use piecework_client::clock::{Clock, SystemClock};
 use crate::{
     arguments::{TokenCommand, TokenCreateOptions, TokenOptions},
     data_directory,
-    kubeconfig::{cluster_of, for_others},
+    kubeconfig::{cluster_of, for_others, usual_cluster},
     verbs,
 };
 
@@ -34,12 +34,12 @@ async fn create(options: TokenCreateOptions) -> anyhow::Result<()> {
     if let Some(group) = options.groups.iter().find(|group| !bootstrap_token::valid_group(group)) {
         bail!("--group {group}: groups of tokens are called system:bootstrappers:NAME, with a-z, 0-9, : and - in the name");
     }
-    let kubeconfig = match options.kubeconfig {
-        Some(file) => file,
-        None => options.data_dir.map_or_else(data_directory::default_path, Ok)?.join("kubeconfig"),
+    let config = match options.kubeconfig.or(options.data_dir.map(|directory| directory.join("kubeconfig"))) {
+        Some(file) => cluster_of(&file).await,
+        None if std::env::var_os("KUBECONFIG").is_some_and(|value| !value.is_empty()) => usual_cluster().await,
+        None => cluster_of(&data_directory::default_path()?.join("kubeconfig")).await,
     };
-    let config =
-        cluster_of(&kubeconfig).await.context("name the data directory of a server with --data-dir, or a file with --kubeconfig")?;
+    let config = config.context("name the data directory of a server with --data-dir, or a file with --kubeconfig")?;
     let url = config.cluster_url.to_string();
     let pin = pin_flags(config.root_cert.as_deref().unwrap_or_default())?;
     let client = verbs::connect(config)?;

@@ -139,6 +139,8 @@ fn the_verbs_find_their_server() {
         command.args(["get", "namespace", "default", "-o", "name"]).env("KUBECONFIG", &kubeconfig).env("HTTPS_PROXY", proxy);
         let output = command.output().unwrap();
         assert_eq!(String::from_utf8_lossy(&output.stdout), "namespace/default\n", "{kubeconfig} {proxy}: {}", text(&output));
+        let output = Command::new(PIECEWORK).args(["token", "create"]).env("KUBECONFIG", &kubeconfig).output().unwrap();
+        assert!(output.status.success(), "{kubeconfig}: {}", text(&output));
     }
 }
 
