@@ -407,12 +407,13 @@ async fn device_nodes_open_the_usual_devices_only() {
 #[host_test(Root, Feature("a cgroup v1 host", || !Path::new("/sys/fs/cgroup/cgroup.controllers").exists()))]
 fn the_same_with_cgroups_of_version_2() {
     let script = r#"umount -l /sys/fs/cgroup && mount -t cgroup2 none /sys/fs/cgroup && exec "$0" "$@""#;
-    let mut command = std::process::Command::new("unshare");
-    command.args(["--mount", "--propagation", "private", "sh", "-c", script]).arg(std::env::current_exe().unwrap());
-    let tests = ["links_of_the_kernel_lead_nowhere", "device_nodes_open_the_usual_devices_only"];
-    let output = command.args(tests).args(["--exact", "--nocapture"]).output().unwrap();
-    let text = [output.stdout, output.stderr].map(|bytes| String::from_utf8_lossy(&bytes).into_owned()).concat();
-    assert!(output.status.success() && text.contains("2 passed"), "{text}");
+    for test in ["links_of_the_kernel_lead_nowhere", "device_nodes_open_the_usual_devices_only"] {
+        let mut command = std::process::Command::new("unshare");
+        command.args(["--mount", "--propagation", "private", "sh", "-c", script]).arg(std::env::current_exe().unwrap());
+        let output = command.args(["--exact", test]).output().unwrap();
+        let text = [output.stdout, output.stderr].map(|bytes| String::from_utf8_lossy(&bytes).into_owned()).concat();
+        assert!(output.status.success() && text.contains("1 passed"), "{text}");
+    }
 }
 
 /// Before its filter is installed a process may do what the Pod's containers may not.
