@@ -139,7 +139,11 @@ impl Heartbeat {
         };
         let node = match found {
             Err(error) if is_not_found(&error) => {
-                let new = serde_json::from_value(self.announcement.node()).map_err(kube::Error::SerdeError)?;
+                // kube-controller-manager removes the not-ready taint from a Node without
+                // conditions, so the status must be there from the start.
+                let mut new = self.announcement.node();
+                new["status"] = self.build_status_patch(&Node::default())["status"].clone();
+                let new = serde_json::from_value(new).map_err(kube::Error::SerdeError)?;
                 match nodes.create(&PostParams::default(), &new).await {
                     Err(error) if is_already_exists(&error) => nodes.get(name).await?,
                     created => created?,
@@ -147,13 +151,16 @@ impl Heartbeat {
             }
             found => found?,
         };
-        let mut status =
-            self.announcement.status_patch(&node, self.not_ready_message().as_deref(), &self.pressures.borrow(), self.clock.now());
+        let mut status = self.build_status_patch(&node);
         // What cannot be read is told the next time.
         if let Ok(Ok(images)) = timeout(RUNTIME_ANSWER_TIMEOUT, self.images.list()).await {
             status["status"]["images"] = node::images(images);
         }
         patch_status(&nodes, name, COMPONENT, &Patch::Strategic(status)).await
+    }
+
+    fn build_status_patch(&self, current: &Node) -> serde_json::Value {
+        self.announcement.status_patch(current, self.not_ready_message().as_deref(), &self.pressures.borrow(), self.clock.now())
     }
 
     fn not_ready_message(&self) -> Option<String> {
@@ -274,6 +281,17 @@ mod tests {
         let soon = tokio::time::sleep(Duration::from_secs(15));
         beside(server, pressures, soon).await.unwrap();
         assert!(there.load(Ordering::Relaxed));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_node_is_created_with_its_ready_condition() {
+        let (sender, mut created) = tokio::sync::mpsc::unbounded_channel();
+        let create = move |axum::Json(node): axum::Json<Node>| async move { sender.send(node).unwrap() };
+        let not_found = json!({"status": "Failure", "message": "gone", "reason": "NotFound", "code": 404}).to_string();
+        let server: Router = Router::new().route("/api/v1/nodes", axum::routing::post(create)).fallback((StatusCode::NOT_FOUND, not_found));
+        let (_short, pressures) = watch::channel(Pressures::new());
+        let node = beside(server, pressures, timeout(Duration::from_secs(60), created.recv())).await.unwrap().unwrap().unwrap();
+        assert!(node.status.unwrap().conditions.unwrap().iter().any(|condition| condition.type_ == "Ready"));
     }
 
     #[tokio::test(start_paused = true)]
