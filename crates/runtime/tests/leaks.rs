@@ -87,7 +87,8 @@ fn pod(index: usize) -> String {
 fn main() {
     match std::env::var_os(STAND_IN) {
         Some(root) => run_agent(root.into()),
-        None => piecework_harness::main(),
+        // Concurrent tests would change the descriptor count of this process.
+        None => piecework_harness::run_serially(),
     }
 }
 

@@ -55,9 +55,18 @@ impl Registration {
 pub fn main() {
     let mut arguments = Arguments::from_args();
     arguments.test_threads = arguments.test_threads.or_else(|| env::var("RUST_TEST_THREADS").ok()?.parse().ok());
+    run(&arguments);
+}
+
+/// Like [`main`], but one test at a time, for tests that measure the whole process.
+pub fn run_serially() {
+    run(&Arguments { test_threads: Some(1), ..Arguments::from_args() });
+}
+
+fn run(arguments: &Arguments) {
     let mut trials: Vec<_> = inventory::iter::<Registration>().map(Registration::to_trial).collect();
     trials.sort_by(|left, right| left.name().cmp(right.name()));
-    libtest_mimic::run(&arguments, trials).exit();
+    libtest_mimic::run(arguments, trials).exit();
 }
 
 /// Returns `trial` unchanged if the host meets all `requirements`.
