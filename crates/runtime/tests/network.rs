@@ -127,7 +127,8 @@ async fn a_network_namespace_serves_again_if_nobody_used_it() {
 
 #[host_test(Root)]
 async fn what_a_pod_wrote_last_arrives_until_another_has_its_address() {
-    const BYTES: usize = 20_000;
+    // More than the receive window, but within the send buffer: Linux 6.1 blocks at about 15,000.
+    const BYTES: usize = 8_000;
     let node = Node::new("last");
     // With room for one Pod.
     let (range, services) = ("10.251.7.0/30".parse().unwrap(), "10.96.0.0/12".parse().unwrap());
