@@ -1,4 +1,4 @@
-//! Dying between two stages of a plan, for `crates/crash`: no library from outside can tell that moment, and the program that is tried
+//! Dying between two stages of a plan, for `testing/crash`: no library from outside can tell that moment, and the program that is tried
 //! should be the one that is shipped.
 //!
 //! In: `PIECEWORK_DIES_AFTER_STAGE`, such as `3 WriteStatus`; lines of the log that name a stage, if `RUST_LOG` asks for them. Out: SIGKILL

@@ -43,7 +43,7 @@ pub fn prepare(path: Option<PathBuf>) -> anyhow::Result<PathBuf> {
     if let Some(why) = objection(&path) {
         bail!("cannot use data directory {}: {why}", path.display());
     }
-    piecework_private_file::make_directory(&path).with_context(advice)?;
+    piecework_fs::private::make_directory(&path).with_context(advice)?;
     let path = path.canonicalize().with_context(advice)?;
     check_writable(&path).with_context(advice)?;
     Ok(path)
@@ -69,11 +69,11 @@ fn check_writable(path: &Path) -> std::io::Result<()> {
 /// Who uses this directory, in all its lives: no other directory has the same text.
 pub fn identity(state: &Path) -> anyhow::Result<String> {
     let path = state.join("instance");
-    match piecework_private_file::read(&path).with_context(|| format!("read {}", path.display()))? {
+    match piecework_fs::private::read(&path).with_context(|| format!("read {}", path.display()))? {
         Some(known) if !known.is_empty() => Ok(known),
         _ => {
             let new = crate::house::process_identity();
-            piecework_private_file::write(&path, &new).with_context(|| format!("write {}", path.display()))?;
+            piecework_fs::private::write(&path, &new).with_context(|| format!("write {}", path.display()))?;
             Ok(new)
         }
     }

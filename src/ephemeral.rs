@@ -91,9 +91,9 @@ async fn remove(directory: &Path) -> anyhow::Result<()> {
 /// The lock last: without it nobody would collect the rest.
 fn remove_files(directory: &Path) -> std::io::Result<()> {
     for entry in fs::read_dir(directory)?.collect::<std::io::Result<Vec<_>>>()?.iter().filter(|entry| entry.file_name() != LOCK) {
-        piecework_removal::remove_tree(&entry.path())?;
+        piecework_fs::remove_tree(&entry.path())?;
     }
-    piecework_removal::remove_tree(directory)
+    piecework_fs::remove_tree(directory)
 }
 
 #[cfg(test)]

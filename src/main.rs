@@ -42,7 +42,7 @@ use std::{
 };
 
 use clap::Parser;
-use piecework_causes::with_causes;
+use piecework_telemetry::format_error_chain;
 use tracing_subscriber::{layer::SubscriberExt, util::SubscriberInitExt};
 
 use crate::{arguments::Command, crash_point::CrashPoint, log_queue::LogQueue};
@@ -92,7 +92,7 @@ fn main() -> ExitCode {
     let stay = match without_root::enter(&mut arguments.command) {
         Ok(stay) => stay,
         Err(error) => {
-            eprintln!("piecework: {}", with_causes(&*error));
+            eprintln!("piecework: {}", format_error_chain(&*error));
             return ExitCode::FAILURE;
         }
     };
@@ -110,7 +110,7 @@ fn main() -> ExitCode {
         }
     };
     let code = runtime.block_on(dispatch(arguments.command)).unwrap_or_else(|error| {
-        let _ = log.write_all(format!("piecework: {}\n", with_causes(&*error)).as_bytes());
+        let _ = log.write_all(format!("piecework: {}\n", format_error_chain(&*error)).as_bytes());
         ExitCode::FAILURE
     });
     // What still waits for a disk goes on at the next start.

@@ -1,4 +1,4 @@
-//! The built server with real containers, killed again and again: what crates/crash audits, with few rounds. More of them: `cargo xtask
+//! The built server with real containers, killed again and again: what testing/crash audits, with few rounds. More of them: `cargo xtask
 //! crash --rounds N`. And the same server on a disk that fails, and under a clock that jumps.
 #![allow(clippy::unwrap_used)]
 
@@ -42,7 +42,7 @@ fn crashes(agent: Agent, rounds: u32) -> piecework_crash::Summary {
     summary
 }
 
-/// A server over `DIRECTORY/data` whose fault of this variable is told by the link `DIRECTORY/fault` (crates/crash/src/faults.c).
+/// A server over `DIRECTORY/data` whose fault of this variable is told by the link `DIRECTORY/fault` (testing/crash/src/faults.c).
 fn server_with_fault(directory: &Path, variable: &str) -> (Server, Kubectl) {
     let mut command = Command::new(fixture::PIECEWORK);
     command.arg("server").env("LD_PRELOAD", piecework_crash::faults::library(directory).unwrap()).env(variable, directory.join("fault"));

@@ -18,7 +18,7 @@ fn mark_of(state: &Path) -> PathBuf {
 pub fn mark(state: &Path) -> anyhow::Result<()> {
     let mark = mark_of(state);
     if holds_store(state) && !mark.exists() {
-        piecework_private_file::write(&mark, "").with_context(|| format!("write {}", mark.display()))?;
+        piecework_fs::private::write(&mark, "").with_context(|| format!("write {}", mark.display()))?;
     }
     Ok(())
 }

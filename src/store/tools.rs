@@ -125,14 +125,14 @@ fn restore(options: RestoreOptions) -> anyhow::Result<()> {
 /// The same authority may be there already, of a restoration that was interrupted.
 fn put_authority(target: &Path, attachments: &[Attachment]) -> anyhow::Result<()> {
     let attached = |name: &str| attachments.iter().find(|(attached, _)| attached == name).map(|(_, content)| content);
-    let there = piecework_private_file::read(&target.join("ca.crt")).with_context(|| format!("read {}", target.display()))?;
+    let there = piecework_fs::private::read(&target.join("ca.crt")).with_context(|| format!("read {}", target.display()))?;
     if there.is_some_and(|there| Some(&there) != attached("ca.crt")) {
         bail!("{} exists: restore into a new data directory, or move it away first", target.display());
     }
-    piecework_private_file::make_directory(target).with_context(|| format!("make {}", target.display()))?;
+    piecework_fs::private::make_directory(target).with_context(|| format!("make {}", target.display()))?;
     for name in AUTHORITY {
         let (path, Some(content)) = (target.join(name), attached(name)) else { continue };
-        piecework_private_file::write(&path, content).with_context(|| format!("write {}", path.display()))?;
+        piecework_fs::private::write(&path, content).with_context(|| format!("write {}", path.display()))?;
     }
     std::fs::File::open(target).and_then(|directory| directory.sync_all()).with_context(|| format!("sync {}", target.display()))
 }

@@ -1,5 +1,5 @@
 //! `cargo xtask crash` and `cargo xtask soak`: a real server with real containers, killed again and again, or kept busy for a long time
-//! (crates/crash).
+//! (testing/crash).
 //!
 //! In: how many rounds or minutes, from which seed. Out: what was done and found; after a failure, the directory with the server's log and
 //! the evidence.

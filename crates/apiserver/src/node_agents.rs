@@ -16,7 +16,7 @@ use hyper_util::{
     rt::TokioExecutor,
 };
 use piecework_api::{kinds, status::Status};
-use piecework_causes::with_causes;
+use piecework_telemetry::format_error_chain;
 use piecework_json::Value;
 
 use crate::{
@@ -101,7 +101,7 @@ impl NodeAgents {
         *request.headers_mut() = headers;
         match tokio::time::timeout(NODE_ANSWER_TIMEOUT, self.client.request(request)).await {
             Ok(Ok(response)) => Ok(response),
-            Ok(Err(error)) => Err(Status::internal(format!("{verb} {url:?}: {}", with_causes(&error))).into()),
+            Ok(Err(error)) => Err(Status::internal(format!("{verb} {url:?}: {}", format_error_chain(&error))).into()),
             Err(_) => Err(Status::internal(format!("{verb} {url:?}: no answer after {} s", NODE_ANSWER_TIMEOUT.as_secs())).into()),
         }
     }

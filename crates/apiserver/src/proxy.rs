@@ -16,7 +16,7 @@ use piecework_api::{
     meta,
     status::Status,
 };
-use piecework_causes::with_causes;
+use piecework_telemetry::format_error_chain;
 use piecework_json::Value;
 use piecework_streaming::{Incoming, connect_port, negotiation::ask_for_ports};
 
@@ -100,7 +100,7 @@ pub(crate) async fn proxy(exchange: &Exchange, path: &ResourcePath, (method, uri
     let address = format!("{}:{port}", pod.object["status"]["podIP"].as_str().unwrap_or(place.name));
     let (socket, refusal) = connect(state, &pod.object, namespace, port).await?;
     let (mut sender, connection) =
-        http1::handshake(TokioIo::new(socket)).await.map_err(|error| unreachable(&address, &with_causes(&error)))?;
+        http1::handshake(TokioIo::new(socket)).await.map_err(|error| unreachable(&address, &format_error_chain(&error)))?;
     tokio::spawn(connection.with_upgrades());
     let mut request = Request::builder().method(method).uri(&asked);
     passed(&mut request, exchange, &address, upgrades);
@@ -119,7 +119,7 @@ pub(crate) async fn proxy(exchange: &Exchange, path: &ResourcePath, (method, uri
     match answer {
         Ok(answer) => Ok(answered(exchange, (answer, stream), above, &address)),
         Err(error) => {
-            let why = words(refusal).await.unwrap_or_else(|| with_causes(&error));
+            let why = words(refusal).await.unwrap_or_else(|| format_error_chain(&error));
             Err(unreachable(&address, &why))
         }
     }
@@ -211,7 +211,7 @@ async fn connect(state: &State, pod: &Value, namespace: &str, port: u16) -> Outc
     let node = node_of(state, pod).await?.ok_or_else(|| Status::bad_request(format!("pod {name} does not have a host assigned")))?;
     let path = format!("/portForward/{}/{}/{}?outside=1", quote(namespace), quote(name), quote(meta::uid(pod)));
     let agreed = state.node_agents.upgrade(&node.object, Method::POST, &path, ask_for_ports()).await?;
-    let socket = hyper::upgrade::on(agreed).await.map_err(|error| Status::internal(format!("the node agent: {}", with_causes(&error))))?;
+    let socket = hyper::upgrade::on(agreed).await.map_err(|error| Status::internal(format!("the node agent: {}", format_error_chain(&error))))?;
     Ok(connect_port(TokioIo::new(socket), port).await)
 }
 

@@ -3,7 +3,7 @@
 //! In: errors of the client, Statuses of the server, wrong usage. Out: one line (or more, for several causes). Never: a panic, a debug
 //! dump.
 
-use piecework_causes::with_causes;
+use piecework_telemetry::format_error_chain;
 use serde_json::Value;
 
 /// Why a verb failed.
@@ -92,7 +92,7 @@ impl From<kube::Error> for Failure {
         if let kube::Error::Api(status) = &error {
             return Self::Status(serde_json::to_value(status).unwrap_or_default());
         }
-        Self::Connection(with_causes(&error))
+        Self::Connection(format_error_chain(&error))
     }
 }
 

@@ -161,7 +161,7 @@ async fn erase(host: &HostVolumes, path: &Path) -> Result<(), StepError> {
                 }
                 return Err(io::Error::other(format!("is not in {}, so it is not removed", directory.display())));
             }
-            let removed = piecework_removal::remove_tree(&path);
+            let removed = piecework_fs::remove_tree(&path);
             // The volume goes next, durably: a directory that a loss of power brought back would be nobody's.
             std::fs::File::open(&directory)?.sync_all().and(removed)
         }

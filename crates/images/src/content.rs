@@ -100,7 +100,7 @@ impl Temporary {
 impl Drop for Temporary {
     fn drop(&mut self) {
         // Not `TempDir`: its end would go as deep as an archive does.
-        let _ = piecework_removal::remove_tree(&self.0);
+        let _ = piecework_fs::remove_tree(&self.0);
     }
 }
 
@@ -145,7 +145,7 @@ impl Content {
         if lock.0.try_lock().is_ok() {
             let temporary = root.join("tmp");
             for entry in fs::read_dir(&temporary).map_err(|e| Error::io(format!("read {}", temporary.display()), e))?.flatten() {
-                let removed = piecework_removal::remove_tree(&entry.path());
+                let removed = piecework_fs::remove_tree(&entry.path());
                 if let Err(error) = removed {
                     tracing::warn!(path = %entry.path().display(), %error, "a leftover could not be removed");
                 }
@@ -477,12 +477,12 @@ impl Content {
                 // Away from its name first: a crash in the middle must not leave half a layer under it. Nothing is made for that: the
                 // disk may be full.
                 let grave = self.root.join("tmp").join(entry.file_name());
-                let _ = piecework_removal::remove_tree(&grave);
+                let _ = piecework_fs::remove_tree(&grave);
                 fs::rename(entry.path(), &grave).map_err(|e| Error::io(format!("remove {}", entry.path().display()), e))?;
                 if layer.is_some() {
                     sync_directory(&directory)?;
                 }
-                piecework_removal::remove_tree(&grave).map_err(|e| Error::io("remove unreferenced content", e))?;
+                piecework_fs::remove_tree(&grave).map_err(|e| Error::io("remove unreferenced content", e))?;
                 removed += 1;
             }
         }

@@ -19,7 +19,7 @@ use crate::{
     tries::Tries,
 };
 use futures::{StreamExt, TryStreamExt, stream};
-use piecework_causes::with_causes;
+use piecework_telemetry::format_error_chain;
 use reqwest::StatusCode;
 use std::sync::Arc;
 use tokio::io::{AsyncSeekExt, AsyncWriteExt};
@@ -223,7 +223,7 @@ impl Registry<'_> {
                 let chunk = match chunk {
                     Ok(chunk) => chunk,
                     Err(error) => {
-                        broken = Some(with_causes(&error));
+                        broken = Some(format_error_chain(&error));
                         break;
                     }
                 };

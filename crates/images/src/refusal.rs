@@ -3,7 +3,7 @@
 //! In: a status with its body, or a failed request. Out: whether another login or a later try may help; a sentence for the user. Never: a
 //! request.
 
-use piecework_causes::with_causes;
+use piecework_telemetry::format_error_chain;
 use reqwest::StatusCode;
 use serde::Deserialize;
 
@@ -80,10 +80,10 @@ impl Refusal {
             Refusal::Request(error) if error.is_connect() => format!(
                 "the registry {registry} cannot be reached ({}); check the address, pass --insecure-registry if it serves only \
                  plain HTTP, or import the image instead",
-                with_causes(error)
+                format_error_chain(error)
             ),
             Refusal::Request(error) if error.is_timeout() => format!("the registry {registry} did not answer in time (timeout)"),
-            Refusal::Request(_) | Refusal::Other(_) => with_causes(self),
+            Refusal::Request(_) | Refusal::Other(_) => format_error_chain(self),
             _ if self.is_denied() => {
                 format!(
                     "not found in the registry {registry}, or access is denied: check the name, or log in with `docker login {registry}`"
@@ -105,7 +105,7 @@ impl Refusal {
 fn explain_certificate_error(error: &reqwest::Error, registry: &str) -> Option<String> {
     use rustls::{AlertDescription as Alert, CertificateError as Invalid};
 
-    let cause = with_causes(error);
+    let cause = format_error_chain(error);
     let advice = match find_tls_error(error)? {
         rustls::Error::AlertReceived(Alert::BadCertificate | Alert::CertificateRequired | Alert::UnknownCA) => {
             return Some(format!("the registry {registry} requires a valid client certificate ({cause}); set `client` in hosts.toml"));

@@ -2,7 +2,7 @@
 
 use std::sync::OnceLock;
 
-use piecework_causes::with_causes;
+use piecework_telemetry::format_error_chain;
 use reqwest::{Client, ClientBuilder, Request, Response, StatusCode, Url, redirect::Policy};
 
 use crate::{
@@ -37,7 +37,7 @@ impl Transport {
                 .redirect(Policy::none())
                 .user_agent(concat!("piecework/", env!("CARGO_PKG_VERSION")))
                 .build()
-                .map_err(|error| Error::Invalid(format!("cannot create an HTTP client: {}", with_causes(&error))))
+                .map_err(|error| Error::Invalid(format!("cannot create an HTTP client: {}", format_error_chain(&error))))
         };
         let tls = &endpoint.settings.tls;
         // Where plain HTTP is the first choice, verification would protect nothing.

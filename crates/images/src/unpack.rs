@@ -336,7 +336,7 @@ impl Unpacker {
             Err(Errno::ISDIR) => {
                 // The very directory that is open, whatever its path is.
                 let place = PathBuf::from(format!("/proc/self/fd/{}", parent.as_raw_fd())).join(name);
-                piecework_removal::remove_tree(&place).map_err(|e| Error::io(format!("replace {}", path.display()), e))
+                piecework_fs::remove_tree(&place).map_err(|e| Error::io(format!("replace {}", path.display()), e))
             }
             Err(e) => Err(explain(path, "replace", e)),
         }

@@ -18,7 +18,7 @@ use hyper_util::{
 };
 use kube::{Client, client::Body};
 use piecework_api::bootstrap_token::Token;
-use piecework_causes::with_causes;
+use piecework_telemetry::format_error_chain;
 use piecework_client::foreign::is_watch;
 use rustls::{
     ClientConfig, RootCertStore,
@@ -169,7 +169,7 @@ pub(crate) fn error(doing: &str, error: kube::Error) -> Error {
             Error::Refused(format!("{doing}: the server answered {} {}", status.code, status.message))
         }
         error => {
-            let cause = with_causes(&error);
+            let cause = format_error_chain(&error);
             // The rustls error is boxed by several layers; only the hint depends on its text.
             let hint = if cause.contains("invalid peer certificate") {
                 "; check that --ca-cert-hash or --ca-file names the server's CA, and that its certificate is valid for --server"

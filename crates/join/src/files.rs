@@ -18,18 +18,18 @@ impl Files {
     /// Makes the directory (0700) when it is missing.
     pub fn open(directory: &Path) -> Result<Self, Error> {
         let failed = |source| Error::File { context: format!("use directory {}", directory.display()), source };
-        piecework_private_file::make_directory(directory).map_err(failed)?;
+        piecework_fs::private::make_directory(directory).map_err(failed)?;
         Ok(Files { directory: directory.to_owned() })
     }
 
     fn read(&self, name: &str) -> Result<Option<String>, Error> {
         let path = self.directory.join(name);
-        piecework_private_file::read(&path).map_err(|source| Error::File { context: format!("read {}", path.display()), source })
+        piecework_fs::private::read(&path).map_err(|source| Error::File { context: format!("read {}", path.display()), source })
     }
 
     fn write(&self, name: &str, text: &str) -> Result<(), Error> {
         let path = self.directory.join(name);
-        piecework_private_file::write(&path, text).map_err(|source| Error::File { context: format!("write {}", path.display()), source })
+        piecework_fs::private::write(&path, text).map_err(|source| Error::File { context: format!("write {}", path.display()), source })
     }
 
     /// The authority's certificate.

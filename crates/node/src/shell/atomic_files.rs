@@ -10,7 +10,7 @@ use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::os::unix::fs::{PermissionsExt, fchown, symlink};
 use std::path::{Path, PathBuf};
 
-use piecework_removal::remove_tree;
+use piecework_fs::remove_tree;
 use rustix::fs::{CWD, Mode, OFlags, fchmod, mkdirat, openat, symlinkat};
 use rustix::io::Errno;
 

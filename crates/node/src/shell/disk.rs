@@ -6,7 +6,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use piecework_removal::remove_tree;
+use piecework_fs::remove_tree;
 use rustix::fs::{IFlags, ioctl_getflags, ioctl_setflags};
 use tokio::runtime::{Handle, RuntimeFlavor};
 

@@ -44,7 +44,7 @@ impl Memory {
     /// Removes the directory of one Pod; one that isn't there is fine. Out: whether it was the last one, and the filesystem may go.
     pub fn remove(&self, pod: &Path) -> io::Result<bool> {
         // At one go, unless a container has left a mount there.
-        if piecework_removal::remove_tree(pod).is_err_and(|error| error.kind() != io::ErrorKind::NotFound) {
+        if piecework_fs::remove_tree(pod).is_err_and(|error| error.kind() != io::ErrorKind::NotFound) {
             volume::remove_all(pod)?;
         }
         Ok(self.mounts && fs::read_dir(&self.directory).is_ok_and(|mut left| left.next().is_none()))

@@ -10,7 +10,7 @@ use std::os::unix::fs::{FileTypeExt, MetadataExt, OpenOptionsExt, PermissionsExt
 use std::path::{Path, PathBuf};
 
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
-use piecework_removal::remove_tree;
+use piecework_fs::remove_tree;
 use piecework_runtime::mounts;
 
 use super::{atomic_files, ownership};

@@ -12,7 +12,7 @@ use std::{
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 
 use super::wire;
-use piecework_removal::remove_tree;
+use piecework_fs::remove_tree;
 
 use crate::{ContainerSpec, Error, SandboxSpec, error::Context as _, linux, shim::sub_path};
 

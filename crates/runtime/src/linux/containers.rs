@@ -26,7 +26,7 @@ use super::{
     sandbox::{self, Machine},
     shared_etc, shared_memory,
 };
-use piecework_removal::remove_tree;
+use piecework_fs::remove_tree;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::{ContainerSpec, ContainerState, ContainerStatus, Error, Exit, SandboxStatus, error::Context as _, shim::log};

@@ -31,7 +31,7 @@ use nix::{
 };
 
 use super::{directories::Directories, rootless};
-use piecework_removal::remove_tree;
+use piecework_fs::remove_tree;
 
 use crate::{ContainerSpec, Error, Mount, SandboxSpec, clock, error::Context as _, shim::inside_root};
 

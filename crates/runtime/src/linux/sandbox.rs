@@ -27,7 +27,7 @@ use super::{
     spawner::Spawner,
     sysctls,
 };
-use piecework_removal::remove_tree;
+use piecework_fs::remove_tree;
 use tokio::time::Instant;
 
 use crate::{Error, SandboxSpec, clock, error::Context as _, resolver};

@@ -12,7 +12,7 @@ use std::{
     time::Duration,
 };
 
-use piecework_removal::remove_tree;
+use piecework_fs::remove_tree;
 
 use super::{
     Shared,

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use http::uri::PathAndQuery;
-use piecework_causes::{add_causes, with_causes};
+use piecework_telemetry::{append_sources, format_error_chain};
 use prost::Message;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_stream::StreamExt;
@@ -78,14 +78,14 @@ fn endpoint(url: &str, options: &EtcdOptions) -> Result<Endpoint, Error> {
             if let Some((certificate, key)) = &options.tls.client {
                 tls = tls.identity(Identity::from_pem(certificate, key));
             }
-            endpoint.tls_config(tls).map_err(|error| wrong(&with_causes(&error)))
+            endpoint.tls_config(tls).map_err(|error| wrong(&format_error_chain(&error)))
         }
         _ => Err(wrong("must begin with https:// (or http:// on loopback)")),
     }
 }
 
 fn failed(status: &Status) -> Failed {
-    let message = add_causes(status.message().to_owned(), std::error::Error::source(status));
+    let message = append_sources(status.message().to_owned(), std::error::Error::source(status));
     if message.contains(COMPACTED) || message.contains(FUTURE) {
         return Failed::Compacted;
     }
@@ -185,7 +185,7 @@ impl Endpoints {
         }
         let (number, mut grpc) = self.member();
         let attempt = async {
-            grpc.ready().await.map_err(|error| Failed::NotSent(with_causes(&error)))?;
+            grpc.ready().await.map_err(|error| Failed::NotSent(format_error_chain(&error)))?;
             let answer = grpc.unary(request(message), PathAndQuery::from_static(path), ProstCodec::<Q, A>::default()).await;
             answer.map(tonic::Response::into_inner).map_err(|status| failed(&status))
         };
@@ -232,7 +232,7 @@ impl Endpoints {
         // The request stream stays open: closing it would end the watch.
         let requests = tokio_stream::once(WatchRequest { create: Some(create) }).chain(tokio_stream::pending());
         let attempt = async {
-            grpc.ready().await.map_err(|error| Failed::NotSent(with_causes(&error)))?;
+            grpc.ready().await.map_err(|error| Failed::NotSent(format_error_chain(&error)))?;
             let codec = ProstCodec::<WatchRequest, WatchResponse>::default();
             let answers = grpc.streaming(request(requests), PathAndQuery::from_static(wire::WATCH), codec).await;
             answers.map(tonic::Response::into_inner).map_err(|status| failed(&status))

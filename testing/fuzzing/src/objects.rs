@@ -103,7 +103,7 @@ pub(crate) fn json_seeds() -> Vec<Vec<u8>> {
 /// Bodies recorded from kubectl, that is, from Go's own encoder.
 pub(crate) fn protobuf_seeds() -> Vec<Vec<u8>> {
     macro_rules! recorded {
-        ($($name:literal)*) => { vec![$(include_bytes!(concat!("../../api/tests/data/", $name, ".pb")).to_vec()),*] };
+        ($($name:literal)*) => { vec![$(include_bytes!(concat!("../../../crates/api/tests/data/", $name, ".pb")).to_vec()),*] };
     }
     recorded!("create-job" "create-namespace" "create-configmap" "create-secret" "create-job-from-cronjob" "create-cronjob" "create-role" "create-quota" "can-i" "create-token")
 }

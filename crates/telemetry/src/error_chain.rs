@@ -5,12 +5,12 @@
 use std::error::Error;
 
 /// The error and its causes, the outermost first.
-pub fn with_causes(error: &dyn Error) -> String {
-    add_causes(error.to_string(), error.source())
+pub fn format_error_chain(error: &dyn Error) -> String {
+    append_sources(error.to_string(), error.source())
 }
 
 /// The same for an error that `text` tells better than its own words; `cause` is what it came from.
-pub fn add_causes(mut text: String, mut cause: Option<&(dyn Error + 'static)>) -> String {
+pub fn append_sources(mut text: String, mut cause: Option<&(dyn Error + 'static)>) -> String {
     while let Some(error) = cause {
         let words = error.to_string();
         if text.is_empty() {
@@ -54,7 +54,7 @@ mod tests {
         ];
         for (texts, line) in rows {
             let error = texts.iter().rev().fold(None, |cause, text| Some(Box::new(Told(text, cause))));
-            assert_eq!(error.map(|error| with_causes(&*error)).as_deref(), Some(line));
+            assert_eq!(error.map(|error| format_error_chain(&*error)).as_deref(), Some(line));
         }
     }
 }
