@@ -14,7 +14,7 @@ use piecework_harness::{host_test, main};
 /// The same choices every time; when somebody dies within a request is still chance.
 const SEED: u64 = 20261217;
 
-#[host_test(Root)]
+#[host_test(Root, Feature("--features crash-points", || cfg!(feature = "crash-points")))]
 fn crashes_lose_nothing_repeat_nothing_and_leave_nothing() {
     let summary = crashes(Agent::InServer, 38);
     // The rounds are enough for every named point, and there was a spawner to kill.
@@ -22,7 +22,7 @@ fn crashes_lose_nothing_repeat_nothing_and_leave_nothing() {
     assert!(summary.spawners_killed > 0 && summary.work.runs > 0, "{summary:?}");
 }
 
-#[host_test(Root)]
+#[host_test(Root, Feature("--features crash-points", || cfg!(feature = "crash-points")))]
 fn nor_do_those_of_an_agent_without_its_server_and_the_other_way_round() {
     crashes(Agent::Apart, 10);
 }

@@ -2,6 +2,12 @@
 //!
 //! In: what was typed. Out: options, checked as far as their text alone allows. Never: a file read, or a name changed without the old one
 //! still working.
+// Doc comments here are `--help` text, which is not Markdown.
+#![allow(rustdoc::bare_urls, rustdoc::broken_intra_doc_links, rustdoc::invalid_html_tags)]
+
+pub mod node;
+pub mod registry;
+pub mod store;
 
 use std::{
     ffi::OsString,
@@ -11,14 +17,11 @@ use std::{
 };
 
 use clap::{Args, CommandFactory, Parser, Subcommand, parser::ValueSource};
+use k8s_openapi::api::core::v1::Taint;
 use piecework_api::names;
 use piecework_cli::options::duration;
 
-use crate::{
-    node_options::NodeOptions,
-    registry_options::RegistryOptions,
-    store::options::{StoreOptions, StoreToolOptions},
-};
+use self::{node::NodeOptions, registry::RegistryOptions, store::{StoreOptions, StoreToolOptions}};
 
 /// Value of a Job's `spec.managedBy` that `piecework controllers` goes by when nothing is said.
 pub const EXTERNAL_MANAGER: &str = "piecework.dev/job-controller";
@@ -52,8 +55,6 @@ pub enum Command {
     Store(StoreToolOptions),
     /// Print a kubeconfig with a new client certificate of a server's data directory.
     Kubeconfig(KubeconfigOptions),
-    /// Measure the control plane, with simulated nodes or real containers.
-    Bench(crate::bench::BenchOptions),
     #[command(flatten)]
     Verb(piecework_cli::Verb),
 }
@@ -162,13 +163,25 @@ pub struct AgentOptions {
     #[arg(long, value_name = "KEY=VALUE", value_delimiter = ',', value_parser = parse_label)]
     pub node_labels: Vec<(String, String)>,
     /// Taints of a new Node.
-    #[arg(long, value_name = "KEY=VALUE:EFFECT", value_delimiter = ',', value_parser = crate::agent::parse_taint)]
-    pub register_with_taints: Vec<k8s_openapi::api::core::v1::Taint>,
+    #[arg(long, value_name = "KEY=VALUE:EFFECT", value_delimiter = ',', value_parser = parse_taint)]
+    pub register_with_taints: Vec<Taint>,
     /// How long the Node's Lease is good; it is renewed four times as often.
     #[arg(long, value_name = "DURATION", default_value = "40s", value_parser = duration)]
     pub node_lease_duration: Duration,
     #[command(flatten)]
     pub node: NodeOptions,
+}
+
+/// `key=value:Effect` or `key:Effect`, as `kubectl taint` writes it.
+fn parse_taint(text: &str) -> Result<Taint, String> {
+    let wrong = || format!("{text:?} is no taint like key=value:NoSchedule");
+    let (what, effect) = text.rsplit_once(':').ok_or_else(wrong)?;
+    let (key, value) = what.split_once('=').map_or((what, None), |(key, value)| (key, Some(value.to_owned())));
+    let is_valid = names::qualified_name(key).is_empty() && names::label_value(value.as_deref().unwrap_or_default()).is_empty();
+    if !is_valid || !["NoSchedule", "PreferNoSchedule", "NoExecute"].contains(&effect) {
+        return Err(wrong());
+    }
+    Ok(Taint { key: key.into(), value, effect: effect.into(), time_added: None })
 }
 
 fn parse_hash(text: &str) -> Result<String, String> {
@@ -355,6 +368,16 @@ mod tests {
         }
         for flags in ["--no-agent --no-controllers --node-name=a", "--no-agent --job-backoff-cap=1s", "--no-controllers --agent-port=1"] {
             assert!(warnings(flags).is_empty(), "{flags}");
+        }
+    }
+
+    #[test]
+    fn taints() {
+        let taint = parse_taint("gpu=true:NoSchedule").unwrap();
+        assert_eq!((taint.key.as_str(), taint.value.as_deref(), taint.effect.as_str()), ("gpu", Some("true"), "NoSchedule"));
+        assert_eq!(parse_taint("gpu:NoExecute").unwrap().value, None);
+        for text in ["", "gpu", "gpu=true", ":NoSchedule", "gpu:Never", "a b:NoSchedule", "gpu=a b:NoSchedule"] {
+            assert!(parse_taint(text).is_err(), "{text}");
         }
     }
 

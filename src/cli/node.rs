@@ -11,7 +11,7 @@ use piecework_runtime::{Rlimit, linux::cni::Places};
 
 use piecework_cli::options::duration;
 
-use crate::registry_options::RegistryOptions;
+use super::registry::RegistryOptions;
 
 /// Who runs containers.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -1,51 +1,20 @@
-//! `piecework kubeconfig`: access for another person; and what the commands here read from a kubeconfig.
-//!
-//! In: the data directory of a server, a user and groups. Out: a kubeconfig on stdout, with a certificate that the server's CA signed just
-//! now; a client for a file. Never: a certificate authority made on the way: where there is none, no server ever ran.
+//! Loads client configuration from kubeconfig files.
 
 use std::{
     error::Error,
-    io::Write,
     net::Ipv4Addr,
     path::{Path, PathBuf},
 };
 
-use anyhow::{Context, bail};
+use anyhow::Context;
 use kube::config::Kubeconfig;
-use piecework_apiserver::pki::Pki;
 
-use crate::{arguments::KubeconfigOptions, data_directory, house::node_address};
+use crate::{host::node_address};
 
 /// The user of `DIR/kubeconfig`.
 pub const ADMINISTRATOR: (&str, &[&str]) = ("kubernetes-admin", &["system:masters"]);
 
-pub fn main(options: KubeconfigOptions) -> anyhow::Result<()> {
-    let directory = match options.data_dir {
-        Some(directory) => directory,
-        None => data_directory::default_path()?,
-    };
-    let pki = directory.join("pki");
-    if !pki.join("pki/ca.crt").exists() {
-        bail!("{} is not the data directory of a server that has run: name one with --data-dir", directory.display());
-    }
-    let pki = Pki::open(&pki)?;
-    let server = match options.server {
-        Some(server) => server,
-        None => for_others(&address(&directory.join("kubeconfig"))?),
-    };
-    let text = match &options.user {
-        None => pki.kubeconfig(&server, ADMINISTRATOR.0, ADMINISTRATOR.1),
-        Some(user) => pki.kubeconfig(&server, user, &options.groups.iter().map(String::as_str).collect::<Vec<_>>()),
-    };
-    std::io::stdout().write_all(text?.as_bytes()).context("write to standard output")
-}
 
-/// Where the server of a kubeconfig is.
-fn address(path: &Path) -> anyhow::Result<String> {
-    let config = Kubeconfig::read_from(path).with_context(|| format!("read {} (or name the address with --server)", path.display()))?;
-    let server = config.clusters.into_iter().filter_map(|cluster| cluster.cluster?.server).next();
-    server.with_context(|| format!("{} names no server: use --server", path.display()))
-}
 
 /// This machine's server as other machines reach it: 0.0.0.0 would be each one's own.
 pub fn for_others(server: &str) -> String {

@@ -6,42 +6,33 @@
 use std::{
     convert::Infallible,
     io::Write,
-    net::{IpAddr, SocketAddr, UdpSocket},
+    net::{IpAddr, SocketAddr},
     path::Path,
     sync::Arc,
 };
 
 use anyhow::{Context, bail};
-use k8s_openapi::api::core::v1::Taint;
-use piecework_api::{bootstrap_token::Token, cluster_ip, names};
+use piecework_api::{bootstrap_token::Token, cluster_ip};
 use piecework_apiserver::pki::Pki;
 use piecework_client::clock::{Clock, SystemClock};
 use piecework_join::{Membership, Trust, connection::Server};
 use piecework_node::{host_shutdown::HostShutdown, limits::DEFAULT_MAX_PODS, network::ClusterNetwork, registration::Registration};
 use tokio::sync::{oneshot, watch};
 
-use crate::{
-    arguments::AgentOptions,
-    containers::{Containers, host_is_shutting_down},
-    data_directory,
-    house::ended,
-    node_directory,
-    plan::node_name,
-    signals,
-};
+use crate::{cli::AgentOptions, data_dir, host::{address_towards, node_name}, node::{ended, ownership, runtime::{Containers, host_is_shutting_down}}, process::signals};
 
-pub async fn main(options: AgentOptions) -> anyhow::Result<()> {
+pub async fn execute(options: AgentOptions) -> anyhow::Result<()> {
     let mut shutdown = signals::shutdown()?;
     piecework_runtime::check_privileges()?;
-    let state = data_directory::prepare(options.data_dir.clone())?;
+    let state = data_dir::prepare(options.data_dir.clone())?;
     let server = Server::parse(&options.server).map_err(anyhow::Error::msg).context("--server")?;
-    let name = options.node_name.clone().or(node_directory::kept_name(&state)?).unwrap_or_else(node_name);
+    let name = options.node_name.clone().or(ownership::kept_name(&state)?).unwrap_or_else(node_name);
     let clock: Arc<dyn Clock> = Arc::new(SystemClock);
     // Before anything is asked of the server: two agents in one directory would be one node twice.
-    let _lock = node_directory::lock(&state).await?;
+    let _lock = ownership::lock(&state).await?;
     let wish = &options.node;
-    let owner = node_directory::Owner { node: &name, cluster: "", runtime: &wish.runtime };
-    node_directory::check(&state, &owner)?;
+    let owner = ownership::Owner { node: &name, cluster: "", runtime: &wish.runtime };
+    ownership::check(&state, &owner)?;
     let containers = Containers::open(
         &wish.runtime,
         &state,
@@ -68,7 +59,7 @@ pub async fn main(options: AgentOptions) -> anyhow::Result<()> {
         joined = join(&options, server, &name, &state, clock.clone()) => joined?,
     };
     // Only now: a name that the server does not let in must not be kept for the next start.
-    node_directory::claim(&state, &owner)?;
+    ownership::claim(&state, &owner)?;
     let (registered, known) = oneshot::channel();
     let node_options = node_options(&options, &name, &state, &joined, registered, host_shutdown.clone())?;
     let Joined { membership, address, .. } = joined;
@@ -142,7 +133,7 @@ fn node_options(
 ) -> anyhow::Result<piecework_node::Options> {
     let service_range = options.service_cidr.map_or_else(|| cluster_ip::range().parse(), Ok).map_err(anyhow::Error::msg)?;
     let registration = Registration {
-        identity: data_directory::identity(state)?,
+        identity: data_dir::identity(state)?,
         address: joined.address,
         port: options.port,
         labels: options.node_labels.iter().cloned().collect(),
@@ -179,44 +170,12 @@ fn token_of(path: &Path) -> anyhow::Result<Option<Token>> {
     token.map(Some).with_context(|| format!("{} holds no bootstrap token like abcdef.0123456789abcdef", path.display()))
 }
 
-/// This machine's own address on the way to another: nothing is sent.
-pub fn address_towards(other: IpAddr) -> anyhow::Result<IpAddr> {
-    const ANY_PORT: u16 = 9;
-    let local = if other.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" };
-    let find = || {
-        let socket = UdpSocket::bind(local)?;
-        socket.connect((other, ANY_PORT))?;
-        socket.local_addr()
-    };
-    let found = find().with_context(|| format!("find this machine's address on the way to {other}: name it with --node-ip"))?;
-    Ok(found.ip())
-}
 
-/// `key=value:Effect` or `key:Effect`, as `kubectl taint` writes it.
-pub fn parse_taint(text: &str) -> Result<Taint, String> {
-    let wrong = || format!("{text:?} is no taint like key=value:NoSchedule");
-    let (what, effect) = text.rsplit_once(':').ok_or_else(wrong)?;
-    let (key, value) = what.split_once('=').map_or((what, None), |(key, value)| (key, Some(value.to_owned())));
-    let is_valid = names::qualified_name(key).is_empty() && names::label_value(value.as_deref().unwrap_or_default()).is_empty();
-    if !is_valid || !["NoSchedule", "PreferNoSchedule", "NoExecute"].contains(&effect) {
-        return Err(wrong());
-    }
-    Ok(Taint { key: key.into(), value, effect: effect.into(), time_added: None })
-}
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    #[test]
-    fn taints() {
-        let taint = parse_taint("gpu=true:NoSchedule").unwrap();
-        assert_eq!((taint.key.as_str(), taint.value.as_deref(), taint.effect.as_str()), ("gpu", Some("true"), "NoSchedule"));
-        assert_eq!(parse_taint("gpu:NoExecute").unwrap().value, None);
-        for text in ["", "gpu", "gpu=true", ":NoSchedule", "gpu:Never", "a b:NoSchedule", "gpu=a b:NoSchedule"] {
-            assert!(parse_taint(text).is_err(), "{text}");
-        }
-    }
 
     #[test]
     fn tokens_in_files() {
@@ -230,8 +189,4 @@ mod tests {
         assert!(token_of(&file).unwrap().is_none());
     }
 
-    #[test]
-    fn the_address_towards_this_machine_is_its_own() {
-        assert!(address_towards("127.0.0.1".parse().unwrap()).unwrap().is_loopback());
-    }
 }

@@ -13,11 +13,12 @@ use piecework_client::{
 };
 use piecework_controllers::Scope;
 
-use crate::{arguments::ControllersOptions, house::process_identity, kubeconfig::cluster_of, retries, server::controller_options, signals};
+use super::controller_options;
+use crate::{cli::ControllersOptions, client::{kubeconfig::cluster_of, retry}, host::process_identity, process::signals};
 
-pub async fn main(options: ControllersOptions) -> anyhow::Result<()> {
+pub async fn execute(options: ControllersOptions) -> anyhow::Result<()> {
     let mut shutdown = signals::shutdown()?;
-    let direct = retries::client(cluster_of(&options.kubeconfig).await?, RetryPolicy::server_retry())?;
+    let direct = retry::client(cluster_of(&options.kubeconfig).await?, RetryPolicy::server_retry())?;
     let client = considerate(direct.clone());
     let scope = if options.all_jobs { Scope::Workloads } else { Scope::ManagedBy(options.managed_by) };
     let clock = Arc::new(SystemClock);

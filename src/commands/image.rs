@@ -7,14 +7,14 @@ use anyhow::bail;
 use piecework_cli::image::ImageCommand;
 use piecework_images::ImageStore;
 
-use crate::{arguments::ImageOptions, data_directory};
+use crate::{cli::ImageOptions, data_dir};
 
-pub async fn main(options: ImageOptions) -> anyhow::Result<()> {
+pub async fn execute(options: ImageOptions) -> anyhow::Result<()> {
     let fills = matches!(options.command, ImageCommand::Import { .. } | ImageCommand::Pull { .. });
     if let Some(directory) = options.data_dir.as_ref().filter(|directory| !fills && !directory.exists()) {
         bail!("there is no data directory {}", directory.display());
     }
-    let directory = data_directory::prepare(options.data_dir)?;
+    let directory = data_dir::prepare(options.data_dir)?;
     let store = ImageStore::open(&directory.join("images"))?.with_registries(options.registries.to_config());
     piecework_cli::image::run(&store, options.command).await
 }

@@ -8,19 +8,10 @@ use std::process::ExitCode;
 
 use piecework_cli::run::{Request, run};
 
-use crate::{
-    arguments::RunOptions,
-    data_directory,
-    ephemeral::{self, Ephemeral},
-    house::House,
-    plan::Plan,
-    server::controller_options,
-    signals,
-    store::StorePlan,
-    verbs,
-};
+use super::{controller_options, verbs};
+use crate::{cli::RunOptions, control_plane::{ControlPlane, config::Plan, store::StorePlan}, data_dir::{self, ephemeral::{self, Ephemeral}}, process::signals};
 
-pub async fn main(options: RunOptions) -> anyhow::Result<ExitCode> {
+pub async fn execute(options: RunOptions) -> anyhow::Result<ExitCode> {
     let interrupts = signals::interrupts()?;
     if options.attach {
         let client = verbs::client().await?;
@@ -30,7 +21,7 @@ pub async fn main(options: RunOptions) -> anyhow::Result<ExitCode> {
     }
     let namespace = options.namespace.unwrap_or_else(|| "default".to_owned());
     let request = Request { file: options.file, namespace, is_own_server: true };
-    let base = data_directory::prepare(options.data_dir)?;
+    let base = data_dir::prepare(options.data_dir)?;
     ephemeral::collect_abandoned(&base).await;
     let ephemeral = Ephemeral::new(&base)?;
     let plan = Plan {
@@ -41,7 +32,7 @@ pub async fn main(options: RunOptions) -> anyhow::Result<ExitCode> {
         rlimits: options.default_ulimit,
         ..Plan::short_lived(ephemeral.path().to_path_buf(), StorePlan::Discarded, controller_options(&options.jobs))
     };
-    let mut house = House::start(plan).await?;
+    let mut house = ControlPlane::start(plan).await?;
     let client = house.admin();
     let code = tokio::select! {
         biased;

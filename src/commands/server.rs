@@ -6,23 +6,17 @@ use std::io::Write;
 
 use piecework_apiserver::NodeLossTolerations;
 
-use crate::{
-    arguments::{JobOptions, ServerOptions, idle_flags},
-    containers::host_is_shutting_down,
-    data_directory,
-    house::House,
-    plan::{Plan, node_name},
-    signals,
-};
+use super::controller_options;
+use crate::{cli::{ServerOptions, idle_flags}, control_plane::{ControlPlane, config::Plan}, data_dir, host::node_name, node::{ownership, runtime::host_is_shutting_down}, process::signals};
 
-pub async fn main(options: ServerOptions) -> anyhow::Result<()> {
+pub async fn execute(options: ServerOptions) -> anyhow::Result<()> {
     if options.no_agent || options.no_controllers {
         idle_flags(std::env::args_os()).iter().for_each(|warning| tracing::warn!("{warning}"));
     }
     let mut shutdown = signals::shutdown()?;
-    let state = data_directory::prepare(options.data_dir)?;
+    let state = data_dir::prepare(options.data_dir)?;
     let store = options.store.plan("")?;
-    let kept = crate::node_directory::kept_name(&state)?.filter(|_| !options.no_agent);
+    let kept = ownership::kept_name(&state)?.filter(|_| !options.no_agent);
     let name = options.node_name.or(kept).unwrap_or_else(node_name);
     let plan = Plan {
         images: state.join("images"),
@@ -54,7 +48,7 @@ pub async fn main(options: ServerOptions) -> anyhow::Result<()> {
             unreachable: options.default_unreachable_toleration_seconds.into(),
         }),
     };
-    let mut house = House::start(plan).await?;
+    let mut house = ControlPlane::start(plan).await?;
     {
         let mut stdout = std::io::stdout().lock();
         // A closed stdout is no reason to stop serving.
@@ -80,6 +74,3 @@ pub async fn main(options: ServerOptions) -> anyhow::Result<()> {
     Ok(())
 }
 
-pub fn controller_options(options: &JobOptions) -> piecework_controllers::Options {
-    piecework_controllers::Options { job_backoff_cap: options.job_backoff_cap, ..Default::default() }
-}

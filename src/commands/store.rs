@@ -18,16 +18,12 @@ use piecework_store::{
     mark_whole,
 };
 
-use crate::{
-    data_directory,
-    store::options::{BackupOptions, CopyOptions, EtcdFlags, RestoreOptions, StoreCommand, StorePlace},
-    store::{etcd_options, superseded},
-};
+use crate::{cli::store::{BackupOptions, CopyOptions, EtcdFlags, RestoreOptions, StoreCommand, StorePlace}, control_plane::store::{etcd_options, holds_store, superseded}, data_dir};
 
 /// Files below `DIR/pki/pki` that are the authority; the certificate is written last.
 const AUTHORITY: [&str; 3] = ["ca.key", "service-accounts.key", "ca.crt"];
 
-pub async fn main(command: StoreCommand) -> anyhow::Result<()> {
+pub async fn execute(command: StoreCommand) -> anyhow::Result<()> {
     match command {
         StoreCommand::Copy(options) => copy_store(options).await,
         StoreCommand::Backup(options) => backup(&options),
@@ -68,22 +64,18 @@ async fn open(place: &StorePlace, flags: &EtcdFlags, new_above: Option<u64>) -> 
     let (make, first_revision) = (new_above.is_some(), new_above.unwrap_or(0));
     Ok(match place {
         StorePlace::Embedded(directory) => {
-            let directory = data_directory::prepare(Some(directory.clone()))?;
+            let directory = data_dir::prepare(Some(directory.clone()))?;
             EmbeddedStore::open(&directory.join("store"), EmbeddedOptions { first_revision, ..EmbeddedOptions::default() })?
         }
         StorePlace::Etcd(members) => EtcdStore::open(EtcdOptions { make, first_revision, ..etcd_options(members.clone(), flags)? }).await?,
     })
 }
 
-/// One that cannot be looked at may.
-pub(super) fn holds_store(directory: &Path) -> bool {
-    directory.join("store").join(embedded::DATABASE_FILE).try_exists().unwrap_or(true)
-}
 
 fn directory_of(given: Option<PathBuf>) -> anyhow::Result<PathBuf> {
     match given {
         Some(directory) => Ok(directory),
-        None => data_directory::default_path(),
+        None => data_dir::default_path(),
     }
 }
 
@@ -107,7 +99,7 @@ fn backup(options: &BackupOptions) -> anyhow::Result<()> {
 }
 
 fn restore(options: RestoreOptions) -> anyhow::Result<()> {
-    let directory = data_directory::prepare(Some(directory_of(options.data_dir)?))?;
+    let directory = data_dir::prepare(Some(directory_of(options.data_dir)?))?;
     let target = authority(&directory);
     // No store takes a million writes a second, so one that was restored earlier has not come so far.
     let least = SystemClock.now().as_microsecond().max(0).cast_unsigned();

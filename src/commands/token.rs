@@ -15,16 +15,12 @@ use kube::{Api, api::PostParams};
 use piecework_api::bootstrap_token::{self, ID_LENGTH, NAMESPACE, SECRET_LENGTH, Token};
 use piecework_client::clock::{Clock, SystemClock};
 
-use crate::{
-    arguments::{TokenCommand, TokenCreateOptions, TokenOptions},
-    data_directory,
-    kubeconfig::{cluster_of, for_others, usual_cluster},
-    verbs,
-};
+use super::verbs;
+use crate::{cli::{TokenCommand, TokenCreateOptions, TokenOptions}, client::kubeconfig::{cluster_of, for_others, usual_cluster}, data_dir};
 
 const ALPHABET: &[u8; 36] = b"abcdefghijklmnopqrstuvwxyz0123456789";
 
-pub async fn main(options: TokenOptions) -> anyhow::Result<()> {
+pub async fn execute(options: TokenOptions) -> anyhow::Result<()> {
     match options.command {
         TokenCommand::Create(options) => create(options).await,
     }
@@ -37,7 +33,7 @@ async fn create(options: TokenCreateOptions) -> anyhow::Result<()> {
     let config = match options.kubeconfig.or(options.data_dir.map(|directory| directory.join("kubeconfig"))) {
         Some(file) => cluster_of(&file).await,
         None if std::env::var_os("KUBECONFIG").is_some_and(|value| !value.is_empty()) => usual_cluster().await,
-        None => cluster_of(&data_directory::default_path()?.join("kubeconfig")).await,
+        None => cluster_of(&data_dir::default_path()?.join("kubeconfig")).await,
     };
     let config = config.context("name the data directory of a server with --data-dir, or a file with --kubeconfig")?;
     let url = config.cluster_url.to_string();

@@ -8,18 +8,14 @@ use std::{process::ExitCode, time::Duration};
 use anyhow::Context;
 use kube::client::retry::RetryPolicy;
 
-use crate::{
-    data_directory,
-    kubeconfig::{cluster_of, usual_cluster},
-    retries,
-};
+use crate::{client::{kubeconfig::{cluster_of, usual_cluster}, retry}, data_dir};
 
 /// How often a verb asks again when the server says that it cannot answer now, as kubectl does. Then the user hears why.
 const BUSY_RETRIES: u32 = 10;
 /// Pauses between these, the first and the longest, where the server names none.
 const BUSY_PAUSES: [Duration; 2] = [Duration::from_millis(50), Duration::from_secs(1)];
 
-pub async fn main(verb: piecework_cli::Verb) -> anyhow::Result<ExitCode> {
+pub async fn execute(verb: piecework_cli::Verb) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::from(piecework_cli::run_verb(client().await?, verb).await))
 }
 
@@ -27,7 +23,7 @@ pub async fn main(verb: piecework_cli::Verb) -> anyhow::Result<ExitCode> {
 pub async fn client() -> anyhow::Result<kube::Client> {
     let named = std::env::var_os("KUBECONFIG").is_some_and(|value| !value.is_empty());
     // Who has no home has no such directory either.
-    let default = data_directory::default_path().ok().map(|directory| directory.join("kubeconfig"));
+    let default = data_dir::default_path().ok().map(|directory| directory.join("kubeconfig"));
     let cluster = match default.filter(|file| !named && file.exists()) {
         Some(file) => cluster_of(&file).await,
         None => usual_cluster().await,
@@ -39,5 +35,5 @@ pub async fn client() -> anyhow::Result<kube::Client> {
 /// kube's own retries are made for controllers: they go on in silence for minutes.
 pub fn connect(cluster: kube::Config) -> anyhow::Result<kube::Client> {
     let [first, longest] = BUSY_PAUSES;
-    Ok(retries::client(cluster, RetryPolicy::new(first, longest, BUSY_RETRIES, true)?)?)
+    Ok(retry::client(cluster, RetryPolicy::new(first, longest, BUSY_RETRIES, true)?)?)
 }

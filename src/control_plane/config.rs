@@ -1,6 +1,6 @@
 //! What a house is put together from.
 //!
-//! In: flags, or nothing. Out: a description that `House::start` follows. Never: an effect.
+//! In: flags, or nothing. Out: a description that `ControlPlane::start` follows. Never: an effect.
 
 use std::{
     net::{IpAddr, Ipv4Addr, SocketAddr},
@@ -12,12 +12,13 @@ use piecework_images::registries::RegistryConfig;
 use piecework_node::Housekeeping;
 use piecework_runtime::{Rlimit, linux::cni::Places};
 
-use crate::{node_options::RuntimeChoice, store::StorePlan};
+use super::store::StorePlan;
+use crate::{cli::node::RuntimeChoice, host::node_name};
 
 /// What to put together.
 #[derive(Debug, Clone)]
 pub struct Plan {
-    /// Objects, certificates, Pod state. Exists and is private (see `data_directory`).
+    /// Objects, certificates, Pod state. Exists and is private (see `data_dir`).
     pub state: PathBuf,
     pub store: StorePlan,
     /// Bytes of objects from which on the store counts as full.
@@ -83,15 +84,3 @@ impl Plan {
     }
 }
 
-/// The machine's name as a Node name: lower case, and only what a DNS subdomain and a label's value may hold.
-pub fn node_name() -> String {
-    let host = nix::unistd::gethostname().ok().and_then(|name| name.into_string().ok()).unwrap_or_default();
-    let name: String = host
-        .to_ascii_lowercase()
-        .chars()
-        .take(piecework_api::names::LABEL_BYTES)
-        .map(|c| if c.is_ascii_alphanumeric() || c == '-' || c == '.' { c } else { '-' })
-        .collect();
-    let name = name.trim_matches(|c: char| !c.is_ascii_alphanumeric());
-    if name.is_empty() { "localhost".into() } else { name.into() }
-}

@@ -18,8 +18,8 @@ use tokio::time::Instant;
 pub const MEMORY_PARTS: usize = 2;
 /// How long a look at what the process holds is good.
 pub const MEMORY_LOOK_INTERVAL: Duration = Duration::from_millis(20);
-/// How often a server whose memory is full gives back what is free in it.
-pub const FULL_TRIM_INTERVAL: Duration = Duration::from_secs(1);
+/// How often a server at its memory limit returns freed pages to the kernel.
+pub const PURGE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// `given`: in bytes. None: nobody says how much there is.
 pub fn of(given: Option<usize>) -> Option<MemoryLimit> {
@@ -30,20 +30,25 @@ pub fn of(given: Option<usize>) -> Option<MemoryLimit> {
         last.take_if(|(at, _)| at.elapsed() >= MEMORY_LOOK_INTERVAL);
         let held = last.get_or_insert_with(|| (Instant::now(), held(&read(Path::new("/proc/self/status"))))).1;
         if held >= bytes {
-            trim_now_and_then();
+            request_purge();
         }
         held
     };
     Some(MemoryLimit { bytes, held: Box::new(held) })
 }
 
-/// Those who are refused ask again, so the server may never be idle, and what they have deleted would count for ever.
-fn trim_now_and_then() {
-    static LAST: Mutex<Option<Instant>> = Mutex::new(None);
-    let mut last = LAST.lock().unwrap_or_else(PoisonError::into_inner);
-    if last.is_none_or(|at| at.elapsed() >= FULL_TRIM_INTERVAL) {
-        *last = Some(Instant::now());
-        drop(tokio::task::spawn_blocking(crate::allocator::trim));
+/// Prompts mimalloc to return freed pages to the kernel, at most once per [`PURGE_INTERVAL`].
+///
+/// mimalloc has no background thread, and rejecting requests may never make it purge, so deleted
+/// objects would keep counting against the limit. It does purge when a thread that has allocated
+/// exits.
+fn request_purge() {
+    static LAST_PURGE: Mutex<Option<Instant>> = Mutex::new(None);
+    let mut last_purge = LAST_PURGE.lock().unwrap_or_else(PoisonError::into_inner);
+    if last_purge.is_none_or(|time| time.elapsed() >= PURGE_INTERVAL) {
+        *last_purge = Some(Instant::now());
+        // If the thread cannot start, a later request tries again.
+        let _ = std::thread::Builder::new().spawn(|| drop(std::hint::black_box(Box::new(0_u8))));
     }
 }
 
@@ -70,7 +75,7 @@ fn available(read: impl Fn(&Path) -> String) -> Option<usize> {
 }
 
 /// `NAME: N kB` in bytes.
-pub fn field(text: &str, name: &str) -> Option<usize> {
+fn field(text: &str, name: &str) -> Option<usize> {
     let value = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'))?;
     value.trim().strip_suffix(" kB")?.parse::<usize>().ok()?.checked_mul(1024)
 }

@@ -4,8 +4,13 @@
 //! Never: a wire between parts other than the Kubernetes API. Every client here is a `kube::Client` over the router, with an identity of
 //! its own.
 
+pub mod config;
+mod memory_limit;
+mod signer;
+pub mod store;
+
 use std::{
-    net::{IpAddr, Ipv4Addr, SocketAddr},
+    net::{IpAddr, SocketAddr},
     path::PathBuf,
     sync::Arc,
     time::Duration,
@@ -30,20 +35,12 @@ use piecework_store::Store;
 use tokio::{
     net::TcpListener,
     sync::{oneshot, watch},
-    task::{JoinError, JoinHandle},
+    task::JoinHandle,
     time::timeout,
 };
 
-use crate::{
-    agent::address_towards,
-    authority::OwnAuthority,
-    containers::Containers,
-    data_directory,
-    kubeconfig::ADMINISTRATOR,
-    node_directory::{self, Owner},
-    plan::{Plan, node_name},
-    store::StorePlan,
-};
+use self::{config::Plan, signer::OwnAuthority, store::StorePlan};
+use crate::{client::kubeconfig::ADMINISTRATOR, data_dir, host::{node_address, process_identity}, node::{ended, ownership::{self, Owner}, runtime::Containers}};
 
 /// The API server's names inside the cluster; clients in Pods check its certificate against one of them, or against the Service's address.
 const API_SERVICE_NAMES: [&str; 4] = ["kubernetes", "kubernetes.default", "kubernetes.default.svc", "kubernetes.default.svc.cluster.local"];
@@ -52,7 +49,7 @@ const API_SERVICE_NAMES: [&str; 4] = ["kubernetes", "kubernetes.default", "kuber
 const REGISTRATION_PATIENCE: Duration = Duration::from_secs(10);
 
 /// A house that serves. Dropping it stops nothing: call `stop`.
-pub struct House {
+pub struct ControlPlane {
     pub address: SocketAddr,
     pub kubeconfig: PathBuf,
     apiserver: ApiServer,
@@ -70,16 +67,16 @@ pub struct House {
     api: JoinHandle<std::io::Result<()>>,
 }
 
-impl House {
+impl ControlPlane {
     pub async fn start(mut plan: Plan) -> anyhow::Result<Self> {
         let mut lock = None;
         if plan.agent {
             piecework_runtime::check_privileges()?;
-            lock = Some(node_directory::lock(&plan.state).await?);
+            lock = Some(ownership::lock(&plan.state).await?);
         }
         let shared = matches!(plan.store, StorePlan::Etcd(_));
         let store =
-            plan.store.clone().within(crate::memory_limit::of(plan.memory_limit).map(|limit| limit.bytes)).open(&plan.state).await?;
+            plan.store.clone().within(memory_limit::of(plan.memory_limit).map(|limit| limit.bytes)).open(&plan.state).await?;
         let listener = bind(plan.listen)?;
         let address = listener.local_addr()?;
         let directory = plan.state.join("pki");
@@ -90,7 +87,7 @@ impl House {
             claim_directory(&plan, &apiserver).await?;
         }
         if shared {
-            crate::store::superseded::mark(&plan.state)?;
+            store::superseded::mark(&plan.state)?;
         }
         let service_range = cluster_ip::range().parse().map_err(anyhow::Error::msg)?;
         let cluster = ClusterNetwork { api: address, service_range };
@@ -185,7 +182,7 @@ impl House {
             cluster: Some(cluster),
             tls,
             registration: Registration {
-                identity: data_directory::identity(&plan.state)?,
+                identity: data_dir::identity(&plan.state)?,
                 address,
                 port: plan.agent_port,
                 ..Registration::default()
@@ -313,7 +310,7 @@ async fn claim_directory(plan: &Plan, apiserver: &ApiServer) -> anyhow::Result<(
     // Backups and copies of a store have the same one.
     let namespaces = kube::Api::<Namespace>::all(client(apiserver, "system:piecework:server"));
     let cluster = namespaces.get("kube-system").await.context("read the namespace kube-system")?.metadata.uid.unwrap_or_default();
-    node_directory::claim(&plan.state, &Owner { node: &plan.node_name, cluster: &cluster, runtime: &plan.runtime })
+    ownership::claim(&plan.state, &Owner { node: &plan.node_name, cluster: &cluster, runtime: &plan.runtime })
 }
 
 async fn start_apiserver(plan: &Plan, store: Arc<dyn Store>, address: SocketAddr, pki: &Pki) -> anyhow::Result<ApiServer> {
@@ -321,7 +318,7 @@ async fn start_apiserver(plan: &Plan, store: Arc<dyn Store>, address: SocketAddr
     let options = piecework_apiserver::Options { store, advertise: address.to_string(), kubelet_client, token_key: pki.token_key()? };
     let apiserver = ApiServer::new(options).await?;
     apiserver.limit_store(plan.store_limit);
-    if let Some(limit) = crate::memory_limit::of(plan.memory_limit) {
+    if let Some(limit) = memory_limit::of(plan.memory_limit) {
         apiserver.limit_memory(limit);
     }
     if let Ok((files, _)) = nix::sys::resource::getrlimit(nix::sys::resource::Resource::RLIMIT_NOFILE) {
@@ -361,14 +358,6 @@ fn start_controllers(
     (tokio::spawn(async move { piecework_controllers::run_elected(&own, client, clock, options).await }), Some(elector))
 }
 
-/// Why a node agent is not there any more, in a line.
-pub fn ended(agent: Result<Result<(), piecework_node::Error>, JoinError>) -> String {
-    match agent {
-        Ok(Ok(())) => "the node agent ended".into(),
-        Ok(Err(why)) => format!("the node agent ended: {why}"),
-        Err(error) => format!("the node agent ended: {error}"),
-    }
-}
 
 fn component(apiserver: &ApiServer, name: &str) -> kube::Client {
     client(apiserver, &format!("system:piecework:{name}"))
@@ -389,21 +378,7 @@ fn bind(address: SocketAddr) -> anyhow::Result<TcpListener> {
     }
 }
 
-/// The address by which other machines reach a server's node, by what it listens on.
-pub fn node_address(listened: IpAddr) -> IpAddr {
-    // Of the documentation's networks: the way there is the way out, and nothing is sent.
-    const OUTSIDE: IpAddr = IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1));
-    match listened.is_unspecified() {
-        false => listened,
-        true => address_towards(OUTSIDE).unwrap_or(Ipv4Addr::LOCALHOST.into()),
-    }
-}
 
-/// This process and no other one, also none of an earlier life of this machine.
-pub fn process_identity() -> String {
-    let time = SystemClock.now().as_nanosecond();
-    format!("{}_{}-{time:x}", node_name(), std::process::id())
-}
 
 #[cfg(test)]
 mod tests {

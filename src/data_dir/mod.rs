@@ -3,6 +3,8 @@
 //! In: the `--data-dir` option and the environment. Out: an existing directory of mode 0700. Never: opens what is inside;
 //! takes `/tmp` from everybody else.
 
+pub mod ephemeral;
+
 use std::{
     fs,
     os::unix::fs::MetadataExt,
@@ -72,7 +74,7 @@ pub fn identity(state: &Path) -> anyhow::Result<String> {
     match piecework_fs::private::read(&path).with_context(|| format!("read {}", path.display()))? {
         Some(known) if !known.is_empty() => Ok(known),
         _ => {
-            let new = crate::house::process_identity();
+            let new = crate::host::process_identity();
             piecework_fs::private::write(&path, &new).with_context(|| format!("write {}", path.display()))?;
             Ok(new)
         }

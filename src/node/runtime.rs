@@ -24,7 +24,7 @@ use piecework_runtime::{
 };
 use tokio::time::{Instant, timeout_at};
 
-use crate::{data_directory, node_options::RuntimeChoice};
+use crate::{cli::node::RuntimeChoice, data_dir};
 
 /// How long systemd may take to say whether the machine goes down.
 const SYSTEMD_ANSWER: Duration = Duration::from_secs(5);
@@ -79,7 +79,7 @@ impl Containers {
                 let shim = rootless::program();
                 let own = LinuxRuntime::open(LinuxOptions { root, shim, shim_args: vec!["shim".into()], cni, rlimits })?;
                 let mut images = ImageStore::open(store)?.with_registries(registries);
-                let mounted = data_directory::host_image(state);
+                let mounted = data_dir::host_image(state);
                 // What an earlier process was allowed counts no more.
                 HostImage::unmount(&mounted).with_context(|| format!("unmount {}", mounted.display()))?;
                 if host_image {

@@ -1,8 +1,8 @@
-//! Dying between two stages of a plan, for `testing/crash`: no library from outside can tell that moment, and the program that is tried
-//! should be the one that is shipped.
+//! Kills the process between two stages of a plan, for `testing/crash`.
 //!
-//! In: `PIECEWORK_DIES_AFTER_STAGE`, such as `3 WriteStatus`; lines of the log that name a stage, if `RUST_LOG` asks for them. Out: SIGKILL
-//! at the third of these, before the thread that logs it goes on. Never: any effect without that variable.
+//! Compiled only with the `crash-points` feature. `PIECEWORK_DIES_AFTER_STAGE="3 WriteStatus"`
+//! raises SIGKILL at the third log event for that stage, before the logging thread continues.
+//! `RUST_LOG` must enable those events.
 
 use std::{
     fmt::Debug,

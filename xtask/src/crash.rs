@@ -43,7 +43,8 @@ struct StoryOptions {
     /// Decides what is created, who is killed, and when [default: another one each time].
     #[arg(long, value_name = "SEED")]
     seed: Option<u64>,
-    /// The program `piecework` [default: the development build of this checkout].
+    /// The `piecework` binary; `crash` needs one built with `--features crash-points`
+    /// [default: the development build of this checkout].
     #[arg(long, value_name = "FILE")]
     program: Option<PathBuf>,
 }
@@ -55,6 +56,9 @@ struct Story {
 }
 
 pub fn crash(options: CrashOptions) -> Result<()> {
+    if options.story.program.is_none() {
+        build_with_crash_points()?;
+    }
     let story = prepare(options.story)?;
     let agent = if options.agent_apart { Agent::Apart } else { Agent::InServer };
     let run = piecework_crash::run(story.options.clone(), agent, options.rounds, |summary| {
@@ -64,6 +68,16 @@ pub fn crash(options: CrashOptions) -> Result<()> {
     });
     let summary = story.carry_out(run)?;
     println!("{summary}: all there, nothing twice, nothing left");
+    Ok(())
+}
+
+fn build_with_crash_points() -> Result<()> {
+    let status = Command::new(env!("CARGO"))
+        .args(["build", "--locked", "--package=piecework", "--features=crash-points", "--target-dir=target"])
+        .current_dir(checkout()?)
+        .status()
+        .context("failed to run cargo")?;
+    ensure!(status.success(), "failed to build piecework with crash points: {status}");
     Ok(())
 }
 

@@ -5,10 +5,10 @@
 mod crash;
 mod fuzz;
 mod mutants;
-mod newer_numbers;
+mod extra_field_numbers;
 mod prune;
 mod sim;
-mod wire_numbers;
+mod field_numbers;
 mod zero_values;
 
 use std::path::PathBuf;
@@ -57,7 +57,7 @@ fn main() -> Result<()> {
 fn schema(definitions: PathBuf, numbers: PathBuf) -> Result<()> {
     let text = std::fs::read_to_string(&definitions).with_context(|| format!("reading {}", definitions.display()))?;
     let document: serde_json::Value = serde_json::from_str(&text).context("parsing the definitions")?;
-    let messages = wire_numbers::read(&numbers)?;
+    let messages = field_numbers::read(&numbers)?;
     let output = prune::run(&document["$defs"], &messages)?;
     let directory = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../crates/api/schema");
     std::fs::create_dir_all(&directory)?;

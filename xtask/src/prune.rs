@@ -9,8 +9,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use anyhow::{Context, Result, bail};
 use serde_json::{Map, Value, json};
 
-use crate::newer_numbers::NEWER;
-use crate::wire_numbers::{Messages, plain};
+use crate::extra_field_numbers::NEWER;
+use crate::field_numbers::{Messages, plain};
 use crate::zero_values::zero_is_absent;
 
 /// (definition prefix, kinds): what a Jobs control plane serves now or soon. Lists of them are taken where they exist.
@@ -282,14 +282,14 @@ fn newer(definition: &str, field: &str) -> Option<(Vec<u32>, Option<String>)> {
     found.map(|row| (vec![row.2], Some(String::new())))
 }
 
-/// Nested messages whose fields the JSON form shows in the parent (names in the form of `wire_numbers::plain`).
+/// Nested messages whose fields the JSON form shows in the parent (names in the form of `field_numbers::plain`).
 const FLATTENED: &[&str] = &["volumesource", "persistentvolumesource", "handler", "ephemeralcontainercommon", "localobjectreference"];
 
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests {
     use super::*;
-    use crate::wire_numbers::WireField;
+    use crate::field_numbers::WireField;
 
     #[test]
     fn types_in_the_notation_of_the_data_file() {

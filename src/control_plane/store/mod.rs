@@ -2,17 +2,14 @@
 //!
 //! In: `--store` and the flags of etcd. Out: an open store. Never: a certificate's text in an error.
 
-pub mod options;
-pub mod superseded;
-pub mod tools;
+pub(crate) mod superseded;
 
 use std::{path::Path, sync::Arc};
 
 use anyhow::{Context, bail};
 use piecework_store::{EmbeddedOptions, EmbeddedStore, EtcdOptions, EtcdStore, Store, etcd::EtcdTls};
 
-use crate::house::process_identity;
-use options::{EtcdFlags, StoreChoice, StoreOptions};
+use crate::{cli::store::{EtcdFlags, StoreChoice, StoreOptions}, host::process_identity};
 
 /// The history of a store in etcd lies in memory, and may take one in so many parts of `--memory-limit`.
 pub const HISTORY_PARTS: usize = 4;
@@ -52,7 +49,7 @@ impl StorePlan {
         let embedded = |synced| {
             EmbeddedStore::open(
                 &state.join("store"),
-                EmbeddedOptions { synced, before_sleep: crate::idle_memory::collect_if_idle, ..EmbeddedOptions::default() },
+                EmbeddedOptions { synced, ..EmbeddedOptions::default() },
             )
         };
         let store: Arc<dyn Store> = match self {
@@ -101,3 +98,9 @@ pub fn etcd_options(members: Vec<String>, flags: &EtcdFlags) -> anyhow::Result<E
     let tls = EtcdTls { ca: flags.etcd_ca.as_deref().map(read).transpose()?, client };
     Ok(EtcdOptions { tls, prefix: flags.etcd_prefix.clone(), ..EtcdOptions::new(members, process_identity()) })
 }
+
+/// One that cannot be looked at may.
+pub(crate) fn holds_store(directory: &Path) -> bool {
+    directory.join("store").join(piecework_store::DATABASE_FILE).try_exists().unwrap_or(true)
+}
+

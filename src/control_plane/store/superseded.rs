@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail};
 
-use super::tools::holds_store;
+use super::holds_store;
 
 /// Beside the store's file, so that it goes when another store is put there.
 fn mark_of(state: &Path) -> PathBuf {

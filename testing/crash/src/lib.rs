@@ -4,28 +4,28 @@
 //! Never: kills a process that does not belong to its own data directory; waits for time where there is an event.
 //!
 //! A round is: a mixed workload (`workload`) comes in through the API while Jobs that have ended are audited (`audit`) and deleted; at a
-//! random moment somebody is killed (`victims`), or the server dies at a named one (`points`); the server comes back (`process`), and what
-//! it had acknowledged is there (`ledger`). Beside the Jobs a CronJob runs (`due_runs`), and Pods are taken from their Jobs (`strays`). At
-//! the end everything is deleted, and the machine is as it was (`remains`).
+//! random moment somebody is killed (`kill_targets`), or the server dies at a named one (`points`); the server comes back (`process`), and what
+//! it had acknowledged is there (`ledger`). Beside the Jobs a CronJob runs (`scheduled_runs`), and Pods are taken from their Jobs (`orphans`). At
+//! the end everything is deleted, and the machine is as it was (`leaks`).
 //!
 //! A soak (`soak`) is the same user and the same audit without any crash, for a long time, with CronJobs beside it (`cron_jobs`): what the
-//! server holds must not grow (`holdings`).
+//! server holds must not grow (`resource_usage`).
 
 mod audit;
 mod cron_jobs;
-mod due_runs;
+mod scheduled_runs;
 pub mod faults;
-mod holdings;
+mod resource_usage;
 mod ledger;
-mod news;
+mod wait;
 mod points;
 mod process;
-mod remains;
+mod leaks;
 mod rounds;
 pub mod soak;
-mod strays;
+mod orphans;
 mod user;
-mod victims;
+mod kill_targets;
 mod workload;
 
 use std::{collections::BTreeMap, path::PathBuf};

@@ -15,7 +15,7 @@ use serde_json::json;
 
 use crate::{
     audit::{CONTROLLER_UID, TRACKING},
-    news::next,
+    wait::next,
 };
 
 /// The label of a Pod that was taken; its value is the uid of the Job.

@@ -79,7 +79,7 @@ impl Moment {
         Moment(point, random.random_range(1..=latest))
     }
 
-    /// `library`: that of `faults`. Stages are told by the program itself (`src/crash_point.rs`).
+    /// `library`: that of `faults`. Stages need a binary built with the `crash-points` feature.
     pub fn environment(self, library: &Path) -> [(&'static str, OsString); 2] {
         let Moment(point, number) = self;
         let (side, files) = match point {

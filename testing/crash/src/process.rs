@@ -17,7 +17,7 @@ use tokio::{
     process::{Child, ChildStdout, Command},
 };
 
-use crate::{Agent, Options, news::STUCK};
+use crate::{Agent, Options, wait::STUCK};
 
 /// For a server that has to come back at the same address: the kernel gives none of these to a client meanwhile.
 const FIXED_PORTS: std::ops::Range<u16> = 21_000..22_000;

@@ -11,12 +11,12 @@ use tokio::time::{Instant, timeout};
 
 use crate::{
     Agent, Options, Summary, audit, faults,
-    news::STUCK,
+    wait::STUCK,
     points::{self, Moment, Point},
     process::{Launcher, Process},
-    remains,
+    leaks,
     user::{self, User},
-    victims,
+    kill_targets,
 };
 
 /// The latest moment at which somebody is killed, after the server was ready or has begun to start.
@@ -62,7 +62,7 @@ pub async fn run(options: Options, agent: Agent, rounds: u32, mut tell: impl FnM
     result?;
     cleared?;
     audit::starts(&run.user.evidence)?;
-    remains::none(&run.launcher.node_data())?;
+    leaks::none(&run.launcher.node_data())?;
     run.summary.work = run.user.done;
     Ok(run.summary)
 }
@@ -111,7 +111,7 @@ impl Run {
             }
             Victim::Spawner => {
                 let parent = self.agent.as_ref().or(self.server.as_ref()).context("the server runs")?;
-                self.summary.spawners_killed += usize::from(victims::kill_spawner(parent.pid()?)?);
+                self.summary.spawners_killed += usize::from(kill_targets::kill_spawner(parent.pid()?)?);
             }
             Victim::Agent => self.kill_agent().await?,
         }
@@ -186,7 +186,7 @@ impl Run {
 
     /// Out: how many Pods have lost theirs.
     fn kill_shims(&mut self) -> Result<usize> {
-        let lost = victims::kill_shims(&self.launcher.node_data(), SHIMS_KILLED, &mut self.user.random)?;
+        let lost = kill_targets::kill_shims(&self.launcher.node_data(), SHIMS_KILLED, &mut self.user.random)?;
         self.summary.shims_killed += lost.len();
         self.user.lost.extend(lost.iter().cloned());
         Ok(lost.len())

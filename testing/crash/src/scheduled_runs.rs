@@ -17,7 +17,7 @@ use kube::{
 };
 use serde_json::json;
 
-use crate::{news::next, workload};
+use crate::{wait::next, workload};
 
 /// Apart from the Jobs that the ledger knows.
 const NAMESPACE: &str = "due";

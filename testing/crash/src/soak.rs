@@ -10,13 +10,13 @@ use tokio::time::Instant;
 use crate::{
     Agent, Options, Work, audit,
     cron_jobs::CronJobs,
-    holdings,
+    resource_usage,
     process::Launcher,
-    remains,
+    leaks,
     user::{self, User},
 };
 
-pub use holdings::{SHORTEST, Sample};
+pub use resource_usage::{SHORTEST, Sample};
 
 /// Time between two samples.
 const PERIOD: Duration = Duration::from_secs(10);
@@ -37,7 +37,7 @@ pub async fn run(options: &Options, time: Duration, mut tell: impl FnMut(&Sample
             cron_jobs.look(&mut user.random).await?;
             user.work(&client, Some(Instant::now() + PERIOD)).await?;
             user.compare(&client).await?;
-            let sample = holdings::look(pid, &options.data(), begun.elapsed())?;
+            let sample = resource_usage::look(pid, &options.data(), begun.elapsed())?;
             tell(&sample);
             samples.push(sample);
         }
@@ -51,8 +51,8 @@ pub async fn run(options: &Options, time: Duration, mut tell: impl FnMut(&Sample
     cleared?;
     server.stop().await?;
     audit::starts(&user.evidence)?;
-    remains::none(&options.data())?;
-    let grown = holdings::growth(&samples);
+    leaks::none(&options.data())?;
+    let grown = resource_usage::growth(&samples);
     ensure!(time < SHORTEST || grown.is_empty(), "the server holds more and more: {}", grown.join("; "));
     Ok(user.done)
 }

@@ -20,10 +20,10 @@ use tokio::time::Instant;
 use crate::{
     Options,
     audit::{self, CONTROLLER_UID},
-    due_runs::{self, Step},
+    scheduled_runs::{self, Step},
     ledger::{Deletion, Entry, Ledger, NUMBER},
-    news::{STUCK, next},
-    strays,
+    wait::{STUCK, next},
+    orphans,
     workload::{self, Shape},
 };
 
@@ -118,10 +118,10 @@ impl User {
     }
 
     async fn keep_a_run_due(&mut self, client: &Client) -> Result<()> {
-        match due_runs::step(client, &self.evidence).await? {
+        match scheduled_runs::step(client, &self.evidence).await? {
             Step::Absent => {
                 self.asked += 1;
-                due_runs::create(client, self.asked, self.done.runs.is_multiple_of(2), &self.evidence).await?;
+                scheduled_runs::create(client, self.asked, self.done.runs.is_multiple_of(2), &self.evidence).await?;
             }
             Step::Waits(_) => {}
             Step::Ran => self.done.runs += 1,
@@ -180,7 +180,7 @@ impl User {
     /// Gives the controller of an endless Job Pods to adopt, to release or to delete. Out: whether it did; if not, the Job may go.
     async fn disturb(&mut self, client: &Client, job: &Job) -> Result<bool> {
         let (pods, uid) = (Api::<Pod>::default_namespaced(client.clone()), job.uid().unwrap_or_default());
-        strays::settle(&pods, &uid).await.with_context(|| format!("Job {}", job.name_any()))?;
+        orphans::settle(&pods, &uid).await.with_context(|| format!("Job {}", job.name_any()))?;
         match self.random.random_range(0..4) {
             0 => return Ok(false),
             1 => {
@@ -188,7 +188,7 @@ impl User {
                 Api::<Job>::default_namespaced(client.clone()).patch(&job.name_any(), &PatchParams::default(), &suspension).await?;
                 self.done.writes += 1;
             }
-            _ => self.done.strays += usize::from(strays::take(&pods, &uid, &mut self.random).await?),
+            _ => self.done.strays += usize::from(orphans::take(&pods, &uid, &mut self.random).await?),
         }
         Ok(true)
     }
@@ -244,7 +244,7 @@ impl User {
                 next_of_jobs(client, &revision).await?;
             }
         }
-        due_runs::finish(client, &self.evidence).await
+        scheduled_runs::finish(client, &self.evidence).await
     }
 }
 
@@ -265,8 +265,8 @@ pub async fn clear(client: Client) -> Result<()> {
     let (how, all) = (DeleteParams::background(), ListParams::default());
     Api::<Job>::default_namespaced(client.clone()).delete_collection(&how, &all).await?;
     // These are left only where a law was broken.
-    due_runs::api(&client).delete_collection(&how, &all).await?;
-    Api::<Pod>::default_namespaced(client.clone()).delete_collection(&how, &all.clone().labels(strays::TAKEN_FROM)).await?;
+    scheduled_runs::api(&client).delete_collection(&how, &all).await?;
+    Api::<Pod>::default_namespaced(client.clone()).delete_collection(&how, &all.clone().labels(orphans::TAKEN_FROM)).await?;
     let pods = Api::<Pod>::all(client);
     loop {
         let list = pods.list(&all).await?;

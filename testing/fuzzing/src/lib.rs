@@ -15,7 +15,7 @@ mod objects;
 mod patches;
 #[cfg(feature = "server")]
 mod requests;
-mod texts;
+mod parsers;
 
 /// One decoder.
 #[derive(Clone, Copy)]
@@ -86,14 +86,14 @@ pub fn targets() -> Vec<Target> {
             words: patches::FIELD_PATH_WORDS,
             copies: false,
         },
-        Target { name: "selectors", run: texts::selectors, seeds: texts::selector_seeds, words: texts::SELECTOR_WORDS, copies: false },
-        Target { name: "cron", run: texts::cron, seeds: texts::cron_seeds, words: texts::CRON_WORDS, copies: false },
-        Target { name: "quantities", run: texts::quantities, seeds: texts::quantity_seeds, words: texts::QUANTITY_WORDS, copies: false },
+        Target { name: "selectors", run: parsers::selectors, seeds: parsers::selector_seeds, words: parsers::SELECTOR_WORDS, copies: false },
+        Target { name: "cron", run: parsers::cron, seeds: parsers::cron_seeds, words: parsers::CRON_WORDS, copies: false },
+        Target { name: "quantities", run: parsers::quantities, seeds: parsers::quantity_seeds, words: parsers::QUANTITY_WORDS, copies: false },
     ];
     #[cfg(feature = "server")]
     targets.extend([
         Target { name: "yaml", run: objects::yaml, seeds: objects::yaml_seeds, words: objects::YAML_WORDS, copies: false },
-        Target { name: "images", run: texts::images, seeds: texts::image_seeds, words: texts::IMAGE_WORDS, copies: false },
+        Target { name: "images", run: parsers::images, seeds: parsers::image_seeds, words: parsers::IMAGE_WORDS, copies: false },
         Target { name: "requests", run: requests::run, seeds: requests::seeds, words: JSON_WORDS, copies: true },
     ]);
     targets

@@ -2,6 +2,7 @@
 //!
 //! In: work on this thread. Out: its peak in bytes. Never: a count of other threads; a count at all where [`Counting`] is not the
 //! allocator.
+#![allow(unsafe_code)] // Implements `GlobalAlloc`.
 
 use std::alloc::{GlobalAlloc, Layout};
 use std::cell::Cell;

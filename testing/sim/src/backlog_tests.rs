@@ -19,9 +19,9 @@ use crate::{
     clock::SimulatedClock,
     faults::Faults,
     fixture::Fixture,
-    house::{Component, House},
+    cluster::{Component, House},
     journal::Journal,
-    wire::Wire,
+    network::Wire,
 };
 
 #[test]

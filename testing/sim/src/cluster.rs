@@ -19,9 +19,9 @@ use crate::{
     clock::SimulatedClock,
     disk::Disk,
     fixture::Fixture,
-    machine::Machine,
+    host::Machine,
     random::Random,
-    wire::{Link, Wire},
+    network::{Link, Wire},
 };
 
 /// Pods that a node takes at a time: few enough that some wait in some seeds.

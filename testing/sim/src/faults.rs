@@ -5,7 +5,7 @@
 
 use std::{collections::BTreeMap, collections::BTreeSet, fmt, sync::Arc};
 
-use crate::{house::Component, random::Random};
+use crate::{cluster::Component, random::Random};
 
 /// What can go wrong between a client and the API, and to the components.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

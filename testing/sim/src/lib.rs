@@ -8,19 +8,19 @@ mod clock;
 mod disk;
 pub mod faults;
 pub mod fixture;
-mod house;
+mod cluster;
 mod journal;
 pub mod linearizability;
-mod machine;
+mod host;
 pub mod random;
 pub mod search;
 mod simulation;
 mod users;
-mod wire;
+mod network;
 mod workload;
 
 #[cfg(test)]
-mod six_hundred;
+mod backlog_tests;
 
 use std::{collections::BTreeSet, panic::AssertUnwindSafe, sync::Arc};
 

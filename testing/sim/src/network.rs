@@ -30,7 +30,7 @@ use tower::{BoxError, ServiceExt};
 use crate::{
     clock::SimulatedClock,
     faults::{Faults, Kind, Shape},
-    house::Component,
+    cluster::Component,
     journal::Journal,
     random::Random,
 };

@@ -17,10 +17,10 @@ use crate::{
     clock::SimulatedClock,
     faults::{Faults, Kind},
     fixture::Fixture,
-    house::{Component, House},
+    cluster::{Component, House},
     journal::Journal,
     users::Users,
-    wire::Wire,
+    network::Wire,
     workload::{Action, PodChange, Workload},
 };
 

@@ -176,7 +176,6 @@ impl Committer {
             }
         }
         let Some(since) = self.unsynced_since else {
-            (self.options.before_sleep)();
             return queue.recv().map(Some).map_err(|_| ());
         };
         let waited = self.now().saturating_sub(since);

@@ -110,9 +110,6 @@ pub struct EmbeddedOptions {
     pub synced: bool,
     pub commit_mode: CommitMode,
     pub clock: MonotonicClock,
-    /// Called by the committer's thread when it has nothing to do: others free much of what it allocates, and an allocator may keep that
-    /// for it.
-    pub before_sleep: fn(),
 }
 
 impl EmbeddedOptions {
@@ -141,7 +138,6 @@ impl Default for EmbeddedOptions {
             synced: true,
             commit_mode: CommitMode::default(),
             clock: monotonic_clock(),
-            before_sleep: || {},
         }
     }
 }

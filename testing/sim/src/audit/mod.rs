@@ -8,7 +8,7 @@ mod job;
 mod object;
 mod pod;
 mod policy;
-mod rest;
+mod quiescence;
 mod schedule;
 #[cfg(test)]
 mod tests;

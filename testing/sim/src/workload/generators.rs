@@ -5,7 +5,7 @@
 use serde_json::{Value, json};
 
 use super::{PlannedCronJob, PlannedJob};
-use crate::{fixture::IMAGE, machine::Script, random::Random};
+use crate::{fixture::IMAGE, host::Script, random::Random};
 
 /// Exit codes that rules of failure policies name; the scripts end with some of 0, 2, 4 to 10, 137, 139.
 const RULES: [(&str, i64); 6] = [("Ignore", 4), ("Ignore", 137), ("FailJob", 6), ("FailIndex", 7), ("Count", 8), ("Count", 139)];

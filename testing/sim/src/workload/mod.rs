@@ -3,11 +3,11 @@
 //! In: the seed. Out: Jobs and CronJobs, and a timeline of actions. Never: a Job that could not end once faults have ended (see `heal` of
 //! the simulation).
 
-mod shapes;
+mod generators;
 
 use serde_json::{Value, json};
 
-use crate::{house::Component, machine::Script, random::Random};
+use crate::{cluster::Component, host::Script, random::Random};
 
 /// Time in which users and faults act, in milliseconds.
 const CHAOS_MILLISECONDS: (u64, u64) = (15_000, 90_000);
@@ -100,8 +100,8 @@ impl Workload {
         let mut random = Random::of(seed, "workload", 0);
         let (shortest, longest) = if nodes > 1 { CHAOS_WITH_LOSS_MILLISECONDS } else { CHAOS_MILLISECONDS };
         let chaos = random.between(shortest, longest);
-        let jobs: Vec<PlannedJob> = (0..random.between(1, 4)).map(|number| shapes::job(seed, number)).collect();
-        let cron_jobs: Vec<PlannedCronJob> = (0..random.pick(&[0, 0, 0, 1])).map(|number| shapes::cron_job(seed, number)).collect();
+        let jobs: Vec<PlannedJob> = (0..random.between(1, 4)).map(|number| generators::job(seed, number)).collect();
+        let cron_jobs: Vec<PlannedCronJob> = (0..random.pick(&[0, 0, 0, 1])).map(|number| generators::cron_job(seed, number)).collect();
         let mut timeline = Vec::new();
         for (index, job) in jobs.iter().enumerate() {
             life(&mut random, index, job, chaos, &mut timeline);

@@ -1,0 +1,40 @@
+//! `piecework kubeconfig`: prints a kubeconfig with a new client certificate.
+//!
+//! The server's existing CA signs the certificate; this command never creates a CA.
+
+use std::{io::Write, path::Path};
+
+use anyhow::{Context, bail};
+use kube::config::Kubeconfig;
+use piecework_apiserver::pki::Pki;
+
+use crate::{cli::KubeconfigOptions, client::kubeconfig::{ADMINISTRATOR, for_others}, data_dir};
+
+pub fn execute(options: KubeconfigOptions) -> anyhow::Result<()> {
+    let directory = match options.data_dir {
+        Some(directory) => directory,
+        None => data_dir::default_path()?,
+    };
+    let pki = directory.join("pki");
+    if !pki.join("pki/ca.crt").exists() {
+        bail!("{} is not the data directory of a server that has run: name one with --data-dir", directory.display());
+    }
+    let pki = Pki::open(&pki)?;
+    let server = match options.server {
+        Some(server) => server,
+        None => for_others(&address(&directory.join("kubeconfig"))?),
+    };
+    let text = match &options.user {
+        None => pki.kubeconfig(&server, ADMINISTRATOR.0, ADMINISTRATOR.1),
+        Some(user) => pki.kubeconfig(&server, user, &options.groups.iter().map(String::as_str).collect::<Vec<_>>()),
+    };
+    std::io::stdout().write_all(text?.as_bytes()).context("write to standard output")
+}
+
+/// Where the server of a kubeconfig is.
+fn address(path: &Path) -> anyhow::Result<String> {
+    let config = Kubeconfig::read_from(path).with_context(|| format!("read {} (or name the address with --server)", path.display()))?;
+    let server = config.clusters.into_iter().filter_map(|cluster| cluster.cluster?.server).next();
+    server.with_context(|| format!("{} names no server: use --server", path.display()))
+}
+

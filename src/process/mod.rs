@@ -1,0 +1,122 @@
+//! Process-wide setup and teardown: resource limits, logging, rootless mode and the async runtime.
+//!
+//! Order matters. Only a single-threaded process may fork shims or enter a user namespace, so
+//! [`bootstrap`] and [`Process::enter_rootless`] run before the first thread starts.
+
+#[cfg(feature = "crash-points")]
+mod crash_points;
+mod executor;
+mod logging;
+pub mod signals;
+
+use std::{io::Write, path::PathBuf, process::ExitCode, time::Duration};
+
+use nix::sys::{prctl, resource::{Resource::RLIMIT_NOFILE, getrlimit, setrlimit}, stat::{Mode, umask}};
+use piecework_runtime::rootless::{self, Stay};
+use piecework_telemetry::format_error_chain;
+
+use crate::{data_dir, log_queue::LogQueue};
+
+/// How long blocking tasks may delay the exit after the command has finished.
+const BLOCKING_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(10);
+/// The soft limit on open files is raised to this value, as in deploy/systemd.
+const MAX_OPEN_FILES: u64 = 1 << 20;
+
+/// Applies process-wide settings. Call it first in `main`.
+///
+/// The container runtime re-executes the current binary as a shim. In that case this function runs
+/// the shim and returns the code that `main` must exit with.
+#[must_use]
+pub fn bootstrap() -> Option<ExitCode> {
+    let arguments: Vec<_> = std::env::args_os().collect();
+    if let Some(code) = piecework_runtime::shim::dispatch(&arguments) {
+        return Some(code.into());
+    }
+    raise_open_file_limit();
+    // Partly used huge pages inflate an idle server. mimalloc's `no_thp` feature does not cover
+    // hosts where they are set to `always`. The shim enables them again for containers.
+    let _ = prctl::set_thp_disable(true);
+    None
+}
+
+/// Every connection and log needs a descriptor, and shells default to a soft limit of 1,024.
+fn raise_open_file_limit() {
+    if let Ok((soft, hard)) = getrlimit(RLIMIT_NOFILE)
+        && soft < hard.min(MAX_OPEN_FILES)
+    {
+        let _ = setrlimit(RLIMIT_NOFILE, hard.min(MAX_OPEN_FILES), hard);
+    }
+}
+
+/// Sets the umask to 022, so that container users can read the files created for them. Private
+/// files get explicit modes.
+pub fn reset_umask() {
+    umask(Mode::from_bits_truncate(0o022));
+}
+
+/// Process-wide state that is cleaned up after the command finishes.
+pub struct Process {
+    name: &'static str,
+    log: LogQueue,
+    rootless: Option<Stay>,
+}
+
+impl Process {
+    /// Starts logging to stderr. `name` prefixes fatal errors, and `verbosity` counts `-v` flags.
+    ///
+    /// # Panics
+    /// Panics if a global `tracing` subscriber is already installed.
+    pub fn new(name: &'static str, verbosity: u8) -> Self {
+        let log = LogQueue::default();
+        logging::init(verbosity, log.clone());
+        Self { name, log, rootless: None }
+    }
+
+    /// Enters the user namespace of the data directory, unless the process runs as root.
+    ///
+    /// Stores the resolved path in `directory`, because inside the namespace the default would be
+    /// root's.
+    ///
+    /// # Errors
+    /// Fails if the data directory is unusable or the namespace cannot be created or joined.
+    pub fn enter_rootless(&mut self, directory: &mut Option<PathBuf>) -> anyhow::Result<()> {
+        if !data_dir::is_root() {
+            let path = data_dir::prepare(directory.take())?;
+            self.rootless = Some(rootless::enter(&path)?);
+            *directory = Some(path);
+        }
+        Ok(())
+    }
+
+    /// Moves log output to a background thread, so that a blocked stderr cannot stall a server.
+    pub fn start_log_thread(&self) {
+        self.log.start(std::io::stderr());
+    }
+
+    /// Prints `error` and its causes on one line, and returns the exit code for a failure.
+    pub fn report_error(&mut self, error: &anyhow::Error) -> ExitCode {
+        let line = format!("{}: {}\n", self.name, format_error_chain(&**error));
+        let _ = self.log.write_all(line.as_bytes());
+        ExitCode::FAILURE
+    }
+
+    /// Runs `command` on a new tokio runtime, cleans up, and returns the exit code.
+    pub fn run(mut self, command: impl Future<Output = anyhow::Result<ExitCode>>) -> ExitCode {
+        let code = match executor::build() {
+            Ok(runtime) => {
+                let code = runtime.block_on(command).unwrap_or_else(|error| self.report_error(&error));
+                // Work that is still blocked on a disk resumes at the next start.
+                runtime.shutdown_timeout(BLOCKING_SHUTDOWN_TIMEOUT);
+                code
+            }
+            Err(error) => self.report_error(&anyhow::Error::new(error).context("cannot start the async runtime")),
+        };
+        if let Some(rootless) = self.rootless
+            && let Err(error) = rootless.end()
+        {
+            tracing::warn!(%error, "failed to release the rootless namespaces; they remain until the next start");
+        }
+        self.log.finish();
+        code
+    }
+}
