@@ -26,7 +26,7 @@ fn main() {
         let server = server.clone();
         let trial = Trial::test(name, move || run(server.get_or_init(Served::start), &version, &program, &golden));
         if !known {
-            println!("skipped: no golden file for this kubectl (UPDATE_GOLDEN=1 writes one)");
+            eprintln!("skipped: no golden file for this kubectl (UPDATE_GOLDEN=1 writes one)");
         }
         trials.push(trial.with_ignored_flag(!known));
     }

@@ -9,7 +9,6 @@ mod fixture;
 use std::{fs, path::PathBuf};
 
 use fixture::{Kubectl, Server, newest_kubectl, repository, suite};
-use libtest_mimic::Arguments;
 
 type Check = fn(&Kubectl);
 
@@ -26,12 +25,16 @@ const CHECKS: &[(&str, Check)] = &[
 const ITEMS: [&str; 8] = ["apple", "banana", "cherry", "date", "fig", "grape", "lemon", "melon"];
 
 fn main() {
-    let start = || {
+    let start = |example: &str| {
         let server = Server::start();
-        ["redis-image", "curl-image"].iter().for_each(|image| server.import(image));
+        match example {
+            "queue-pod-per-item" | "queue-variable-pods" => server.import("redis-image"),
+            "controller-pod" => server.import("curl-image"),
+            _ => {}
+        }
         server
     };
-    suite::run(&Arguments::from_args(), start, CHECKS.iter().map(|(name, check)| (String::from(*name), newest_kubectl(), *check)));
+    suite::run(start, CHECKS.iter().map(|(name, check)| (String::from(*name), newest_kubectl(), *check)));
 }
 
 fn file(example: &str, name: &str) -> PathBuf {

@@ -14,7 +14,6 @@ use fixture::{
     objects::{conditions, object, pods, terminated, time},
     suite, text,
 };
-use libtest_mimic::Arguments;
 use serde_json::Value;
 
 type Check = fn(&Kubectl);
@@ -42,18 +41,23 @@ const CHECKS: &[(&str, Check)] = &[
     ("ttl after finished", ttl_after_finished),
     ("ttl zero leaves time for kubectl wait", ttl_zero_stays_visible),
     ("a backoff curve of its own", own_backoff_curve),
-    ("the api server from inside", api_from_inside),
+    (API_FROM_INSIDE, api_from_inside),
     ("names of a pod", names_of_a_pod),
     ("a port of the machine", host_port),
 ];
 
+/// The only check that needs the curl image.
+const API_FROM_INSIDE: &str = "the api server from inside";
+
 fn main() {
-    let start = || {
+    let start = |check: &str| {
         let server = Server::start();
-        server.import("curl-image");
+        if check == API_FROM_INSIDE {
+            server.import("curl-image");
+        }
         server
     };
-    suite::run(&Arguments::from_args(), start, CHECKS.iter().map(|(name, check)| (String::from(*name), newest_kubectl(), *check)));
+    suite::run(start, CHECKS.iter().map(|(name, check)| (String::from(*name), newest_kubectl(), *check)));
 }
 
 fn fixed_completion_count(k: &Kubectl) {

@@ -11,7 +11,6 @@ use std::{
 };
 
 use fixture::{Kubectl, SIZE, Server, in_terminal, job, suite, text};
-use libtest_mimic::Arguments;
 
 type Check = fn(&Kubectl);
 
@@ -49,16 +48,22 @@ fn main() {
         rows.map(move |(_, (name, check))| (format!("kubectl {version} {name}"), program.clone(), *check))
     });
     let mut skipped = Vec::new();
-    for (version, _) in kubectls.iter().filter(|(_, program)| Kubectl::read_minor_version(program) < 25) {
+    for (version, _) in kubectls.iter().filter(|(version, program)| minor_version(version, program) < 25) {
         eprintln!("skipping kubectl {version} {REQUIRE_KUBECTL_1_25:?}: requires kubectl 1.25");
         skipped.extend(REQUIRE_KUBECTL_1_25.map(|name| format!("kubectl {version} {name}")));
     }
-    suite::run_except(&Arguments::from_args(), Server::start, checks, &skipped);
+    suite::run_except(|_| Server::start(), checks, &skipped);
 }
 
 /// Whether a row runs with the kubectl at this place among so many, oldest first. `tests/acceptance.rs` compares all versions.
 fn has_turn(row: usize, place: usize, kubectls: usize) -> bool {
     place == 0 || place + 1 == kubectls || row % (kubectls - 2) + 1 == place
+}
+
+/// Prefers the version in the file name, because this runs for every kubectl before every test.
+fn minor_version(version: &str, program: &std::path::Path) -> u32 {
+    let from_name = version.strip_prefix("1.").and_then(|minor| minor.parse().ok());
+    from_name.unwrap_or_else(|| Kubectl::read_minor_version(program))
 }
 
 fn pi(parallelism: u32) -> String {

@@ -14,7 +14,6 @@ use std::{
 };
 
 use fixture::{Kubectl, Server, newest_kubectl, objects::object, suite, text};
-use libtest_mimic::Arguments;
 use nix::sys::resource::{Resource, setrlimit};
 use serde_json::Value;
 
@@ -52,14 +51,13 @@ const CHECKS: &[(&str, Check)] = &[
 const OPEN_FILES: u64 = 2_000;
 
 fn main() {
-    let start = || {
+    let start = |_: &str| {
         setrlimit(Resource::RLIMIT_NOFILE, OPEN_FILES, OPEN_FILES).unwrap();
         let server = Server::start();
         server.import("../tests/cases/containers/with-volume-image");
         server
     };
     suite::run(
-        &Arguments::from_args(),
         start,
         CHECKS.iter().chain(compat::CHECKS).map(|(name, check)| (String::from(*name), newest_kubectl(), *check)),
     );

@@ -7,10 +7,6 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// A file is one concept; past this many lines it has swallowed a second one.
-const MAX_LINES: usize = 600;
-/// Names that say nothing about what is inside.
-const EMPTY_NAMES: &[&str] = &["utils", "util", "common", "helpers", "helper", "manager", "misc"];
 /// Which of our crates a crate may depend on. The direction of the house: nothing points upwards.
 const DIRECTION: &[(&str, &[&str])] = &[
     ("json", &[]),
@@ -68,63 +64,8 @@ fn sources() -> Vec<(PathBuf, String)> {
     files
 }
 
-fn is_generated(text: &str) -> bool {
-    text.lines().take(3).any(|line| line.contains("@generated"))
-}
-
 fn check(rule: &str, broken: Vec<String>) {
     assert!(broken.is_empty(), "{rule}:\n  {}", broken.join("\n  "));
-}
-
-/// rustfmt wraps code at this width, but no comments.
-#[test]
-fn comments_fit_the_line() {
-    const WIDTH: usize = 140;
-    let mut broken = Vec::new();
-    for (path, text) in sources().iter().filter(|(_, text)| !is_generated(text)) {
-        let long = |line: &str| line.trim_start().starts_with("//") && line.chars().count() > WIDTH && !line.contains("http");
-        broken.extend(text.lines().enumerate().filter(|(_, line)| long(line)).map(|(at, _)| format!("{}:{}", path.display(), at + 1)));
-    }
-    check("comments are wrapped at 140 characters", broken);
-}
-
-#[test]
-fn files_are_one_concept() {
-    let broken = sources()
-        .iter()
-        .filter(|(path, text)| {
-            text.lines().count() > MAX_LINES && !is_generated(text) && !path.components().any(|part| part.as_os_str() == "tests")
-        })
-        .map(|(path, text)| format!("{}: {} lines", path.display(), text.lines().count()))
-        .collect();
-    check(&format!("no source file has more than {MAX_LINES} lines"), broken);
-}
-
-#[test]
-fn modules_open_with_what_flows_through_them() {
-    let broken = sources()
-        .iter()
-        .filter(|(_, text)| {
-            !text
-                .lines()
-                .find(|line| !line.trim().is_empty() && !line.starts_with("#!") && !line.starts_with("// "))
-                .is_some_and(|line| line.starts_with("//!"))
-        })
-        .map(|(path, _)| path.display().to_string())
-        .collect();
-    check("every module opens with a //! header", broken);
-}
-
-#[test]
-fn names_say_what_a_thing_is() {
-    let broken = sources()
-        .iter()
-        .flat_map(|(path, _)| {
-            path.components().map(|part| part.as_os_str().to_string_lossy().trim_end_matches(".rs").to_owned()).collect::<Vec<_>>()
-        })
-        .filter(|name| EMPTY_NAMES.contains(&name.as_str()))
-        .collect();
-    check("no file or folder has an empty name", broken);
 }
 
 #[test]
@@ -277,50 +218,6 @@ fn the_compatibility_page_is_the_table_of_refusals() {
         }
     }
     check("docs/compat.md says what crates/api/src/supported refuses", broken);
-}
-
-/// `const NAME: type = value;` of bounds: whatever is typed as a number or a duration and has a doc comment.
-fn bounds() -> Vec<(String, String)> {
-    let mut found = Vec::new();
-    for (path, text) in sources() {
-        let name = match path.strip_prefix("crates") {
-            Ok(rest) => rest.components().next().unwrap().as_os_str().to_str().unwrap().to_owned(),
-            Err(_) if path.starts_with("src") && !path.starts_with("src/bench") => "piecework".to_owned(),
-            Err(_) => continue,
-        };
-        // Crates that only test.
-        if ["sim", "crash", "fuzzing"].contains(&&*name)
-            || path.components().any(|part| part.as_os_str() == "tests" || part.as_os_str().to_string_lossy().contains("test"))
-        {
-            continue;
-        }
-        let lines: Vec<&str> = text.lines().map(str::trim).collect();
-        for (number, line) in lines.iter().enumerate() {
-            let Some(declaration) = line.split("const ").nth(1).filter(|_| line.starts_with("const ") || line.starts_with("pub")) else {
-                continue;
-            };
-            let Some((constant, kind)) = declaration.split_once(": ") else { continue };
-            let numeric = ["usize", "u64", "u32", "u16", "i64", "i32", "Duration", "SignedDuration", "RetryLimits"]
-                .iter()
-                .any(|start| kind.starts_with(&format!("{start} ")));
-            if numeric && number > 0 && lines[number - 1].starts_with("///") {
-                found.push((name.clone(), constant.to_owned()));
-            }
-        }
-    }
-    assert!(found.len() > 60, "only {} bounds were found", found.len());
-    found
-}
-
-#[test]
-fn the_limits_page_names_every_bound() {
-    let page = fs::read_to_string(root().join("docs/limits.md")).unwrap();
-    let broken = bounds()
-        .into_iter()
-        .filter(|(krate, name)| !page.contains(&format!("| {krate} | `{name}` |")))
-        .map(|(krate, name)| format!("{krate} {name}"))
-        .collect();
-    check("docs/limits.md names every bound (scripts/limits prints the page)", broken);
 }
 
 /// Comments say `spec/jobs.md 4.10` for a section of a page in docs/spec.

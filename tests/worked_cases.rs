@@ -13,7 +13,6 @@ use fixture::{
     sharing, suite, text,
 };
 use jiff::SignedDuration;
-use libtest_mimic::Arguments;
 use serde_json::Value;
 
 /// A namespace of its own, and a directory that containers have as `/shared`.
@@ -38,17 +37,12 @@ const CHECKS: &[(&str, Check)] = &[
     ("metrics by their names", metrics),
 ];
 
-/// Trials mostly wait for containers that wait for them.
-const THREADS: usize = 6;
-
 fn main() {
-    let mut arguments = Arguments::from_args();
-    arguments.test_threads.get_or_insert(THREADS);
     let checks = CHECKS.iter().map(|(name, check)| {
         let check = |k: &Kubectl| check(k, tempfile::tempdir().unwrap().path());
         (String::from(*name), newest_kubectl(), check)
     });
-    suite::run(&arguments, Server::start, checks);
+    suite::run(|_| Server::start(), checks);
 }
 
 /// The same Job with a back-off of half a second.

@@ -19,22 +19,37 @@ fn fixture() -> Arc<Fixture> {
     Arc::new(Fixture::new().unwrap())
 }
 
-#[test]
-fn seeds_keep_every_law() {
+/// Simulates the seeds and asserts that no invariant was violated.
+fn check_invariants(seeds: impl IntoIterator<Item = u64>) {
     let fixture = fixture();
-    let kept = search::kept_seeds().into_iter().filter(|seed| !(1..=SEEDS).contains(seed));
-    let seeds: Vec<u64> = kept.chain(1..=SEEDS).collect();
-    let (mut faults, mut pods, mut broken) = (0, 0, Vec::new());
-    search::simulate_all(&fixture, &seeds, |report| {
+    let (mut runs, mut faults, mut pods, mut violations) = (0, 0, 0, Vec::new());
+    for seed in seeds {
+        let report = simulate(&fixture, seed, None);
+        runs += 1;
         faults += report.faults.len();
         pods += report.pods;
         if let Some(violation) = &report.violation {
-            let last = report.journal.len().saturating_sub(40);
-            broken.push(format!("seed {}: {violation:?}\n{}", report.seed, report.journal[last..].join("\n")));
+            let tail = report.journal.len().saturating_sub(40);
+            violations.push(format!("seed {seed}: {violation:?}\n{}", report.journal[tail..].join("\n")));
         }
-    });
-    assert!(broken.is_empty(), "{}", broken.join("\n\n"));
-    assert!(faults > 1000 && pods > 100, "{faults} faults and {pods} Pods: this proves nothing");
+    }
+    assert!(violations.is_empty(), "{}", violations.join("\n\n"));
+    assert!(faults > 5 * runs && pods > runs / 2, "{runs} runs had only {faults} faults and {pods} Pods");
+}
+
+#[test]
+fn odd_seeds_uphold_all_invariants() {
+    check_invariants((1..=SEEDS).step_by(2));
+}
+
+#[test]
+fn even_seeds_uphold_all_invariants() {
+    check_invariants((2..=SEEDS).step_by(2));
+}
+
+#[test]
+fn regression_seeds_uphold_all_invariants() {
+    check_invariants(search::kept_seeds().into_iter().filter(|seed| !(1..=SEEDS).contains(seed)));
 }
 
 /// A seed whose run has crashes, faults and Pods gives the same journal twice: every revision with its key and value, every fault, every
