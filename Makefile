@@ -59,13 +59,10 @@ fuzz:           ## every decoder under hostile input, guided by coverage, a minu
 	@scripts/setup build fuzz
 	scripts/fuzz $(or $(FUZZ_SECONDS),60)
 
-bench:          ## the measurements of benches/, of the release build (or of PIECEWORK_PROGRAM); some four hours, 80 minutes with `BENCH_LONG_ROUNDS=1`: a table, and JSON in target/bench
+bench:          ## run every benchmark suite (about four hours, or 80 minutes with BENCH_LONG_ROUNDS=1); JSON goes to target/bench
 	@scripts/setup build run bench
-	$(CARGO) bench --locked --bench spine
-	$(CARGO) bench --locked --bench containers
-	$(CARGO) bench --locked --bench writes
-	$(CARGO) bench --locked --bench kubernetes
-	$(CARGO) bench --locked --bench jobs
+	$(CARGO) build --release --locked -p piecework -p piecework-bench
+	for suite in server containers writes kubernetes jobs; do target/release/piecework-bench suite $$suite; done
 
 deny:           ## licences, sources and duplicates among the dependencies, by deny.toml (`cargo install cargo-deny` first)
 	$(CARGO) deny check licenses sources bans

@@ -49,11 +49,10 @@ pub fn address_towards(other: IpAddr) -> anyhow::Result<IpAddr> {
 
 #[cfg(test)]
 mod tests {
-use super::*;
+    use super::*;
 
     #[test]
     fn the_address_towards_this_machine_is_its_own() {
         assert!(address_towards("127.0.0.1".parse().unwrap()).unwrap().is_loopback());
     }
-
 }

@@ -57,10 +57,7 @@ fn main() {
         server.import("../tests/cases/containers/with-volume-image");
         server
     };
-    suite::run(
-        start,
-        CHECKS.iter().chain(compat::CHECKS).map(|(name, check)| (String::from(*name), newest_kubectl(), *check)),
-    );
+    suite::run(start, CHECKS.iter().chain(compat::CHECKS).map(|(name, check)| (String::from(*name), newest_kubectl(), *check)));
 }
 
 /// The only Pod of a Job.

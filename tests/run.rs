@@ -213,29 +213,3 @@ fn the_next_run_collects_a_killed_one() {
     let output = place.run(&job("next", "", "Never", "echo next"));
     assert_eq!((output.status.code(), &*String::from_utf8_lossy(&output.stdout)), (Some(0), "next\n"), "{}", text(&output));
 }
-
-#[host_test(Root)]
-fn real_containers_are_measured_and_nothing_of_them_is_left() {
-    let place = Place::new();
-    for image in ["busybox", "piecework.dev/host"] {
-        let mut command = Command::new(PIECEWORK);
-        command.args(["bench", "containers", "--containers=12", "--single-jobs=2", "--image", image, "--data-dir"]);
-        let output = command.arg(place.directory.path()).output().unwrap();
-        assert!(output.status.success() && text(&output).contains("12 containers of one Job, 8 at a time: rate"), "{}", text(&output));
-        place.nothing_is_left();
-    }
-}
-
-#[host_test(Root)]
-fn nor_is_anything_left_of_a_measurement_that_is_interrupted() {
-    let directory = tempfile::tempdir().unwrap();
-    let mut command = Command::new(PIECEWORK);
-    command.args(["bench", "job", "--completions=1000000", "--parallelism=8", "--work-dir"]).arg(directory.path());
-    let mut child = command.env("RUST_LOG", "piecework_controllers::job::applier=trace").stderr(Stdio::piped()).spawn().unwrap();
-    let mut log = BufReader::new(child.stderr.take().unwrap()).lines().map(Result::unwrap);
-    assert!(log.any(|line| line.contains("CreatePods")));
-    nix::sys::signal::kill(Pid::from_raw(child.id().cast_signed()), Signal::SIGTERM).unwrap();
-    let last = log.last().unwrap_or_default();
-    assert!(!child.wait().unwrap().success() && last.contains("interrupted"), "{last}");
-    assert_eq!(fs::read_dir(directory.path()).unwrap().count(), 0);
-}

@@ -21,7 +21,11 @@ use k8s_openapi::api::core::v1::Taint;
 use piecework_api::names;
 use piecework_cli::options::duration;
 
-use self::{node::NodeOptions, registry::RegistryOptions, store::{StoreOptions, StoreToolOptions}};
+use self::{
+    node::NodeOptions,
+    registry::RegistryOptions,
+    store::{StoreOptions, StoreToolOptions},
+};
 
 /// Value of a Job's `spec.managedBy` that `piecework controllers` goes by when nothing is said.
 pub const EXTERNAL_MANAGER: &str = "piecework.dev/job-controller";

@@ -9,12 +9,10 @@ use std::{
 use anyhow::Context;
 use kube::config::Kubeconfig;
 
-use crate::{host::node_address};
+use crate::host::node_address;
 
 /// The user of `DIR/kubeconfig`.
 pub const ADMINISTRATOR: (&str, &[&str]) = ("kubernetes-admin", &["system:masters"]);
-
-
 
 /// This machine's server as other machines reach it: 0.0.0.0 would be each one's own.
 pub fn for_others(server: &str) -> String {

@@ -19,7 +19,16 @@ use piecework_join::{Membership, Trust, connection::Server};
 use piecework_node::{host_shutdown::HostShutdown, limits::DEFAULT_MAX_PODS, network::ClusterNetwork, registration::Registration};
 use tokio::sync::{oneshot, watch};
 
-use crate::{cli::AgentOptions, data_dir, host::{address_towards, node_name}, node::{ended, ownership, runtime::{Containers, host_is_shutting_down}}, process::signals};
+use crate::{
+    cli::AgentOptions,
+    data_dir,
+    host::{address_towards, node_name},
+    node::{
+        ended, ownership,
+        runtime::{Containers, host_is_shutting_down},
+    },
+    process::signals,
+};
 
 pub async fn execute(options: AgentOptions) -> anyhow::Result<()> {
     let mut shutdown = signals::shutdown()?;
@@ -170,12 +179,9 @@ fn token_of(path: &Path) -> anyhow::Result<Option<Token>> {
     token.map(Some).with_context(|| format!("{} holds no bootstrap token like abcdef.0123456789abcdef", path.display()))
 }
 
-
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
 
     #[test]
     fn tokens_in_files() {
@@ -188,5 +194,4 @@ mod tests {
         std::fs::remove_file(&file).unwrap();
         assert!(token_of(&file).unwrap().is_none());
     }
-
 }

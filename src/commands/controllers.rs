@@ -14,7 +14,12 @@ use piecework_client::{
 use piecework_controllers::Scope;
 
 use super::controller_options;
-use crate::{cli::ControllersOptions, client::{kubeconfig::cluster_of, retry}, host::process_identity, process::signals};
+use crate::{
+    cli::ControllersOptions,
+    client::{kubeconfig::cluster_of, retry},
+    host::process_identity,
+    process::signals,
+};
 
 pub async fn execute(options: ControllersOptions) -> anyhow::Result<()> {
     let mut shutdown = signals::shutdown()?;

@@ -8,7 +8,11 @@ use anyhow::{Context, bail};
 use kube::config::Kubeconfig;
 use piecework_apiserver::pki::Pki;
 
-use crate::{cli::KubeconfigOptions, client::kubeconfig::{ADMINISTRATOR, for_others}, data_dir};
+use crate::{
+    cli::KubeconfigOptions,
+    client::kubeconfig::{ADMINISTRATOR, for_others},
+    data_dir,
+};
 
 pub fn execute(options: KubeconfigOptions) -> anyhow::Result<()> {
     let directory = match options.data_dir {
@@ -37,4 +41,3 @@ fn address(path: &Path) -> anyhow::Result<String> {
     let server = config.clusters.into_iter().filter_map(|cluster| cluster.cluster?.server).next();
     server.with_context(|| format!("{} names no server: use --server", path.display()))
 }
-

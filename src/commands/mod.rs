@@ -14,7 +14,11 @@ use std::{path::PathBuf, process::ExitCode};
 
 use anyhow::ensure;
 
-use crate::{cli::{AgentOptions, Arguments, Command, JobOptions, ServerOptions, node::RuntimeChoice}, data_dir, process::{self, Process}};
+use crate::{
+    cli::{AgentOptions, Arguments, Command, JobOptions, ServerOptions, node::RuntimeChoice},
+    data_dir,
+    process::{self, Process},
+};
 
 /// Runs the selected subcommand and returns its exit code. Errors are printed to stderr.
 ///
@@ -73,4 +77,3 @@ async fn dispatch(command: Command) -> anyhow::Result<ExitCode> {
 fn controller_options(options: &JobOptions) -> piecework_controllers::Options {
     piecework_controllers::Options { job_backoff_cap: options.job_backoff_cap, ..Default::default() }
 }
-

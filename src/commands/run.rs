@@ -9,7 +9,15 @@ use std::process::ExitCode;
 use piecework_cli::run::{Request, run};
 
 use super::{controller_options, verbs};
-use crate::{cli::RunOptions, control_plane::{ControlPlane, config::Plan, store::StorePlan}, data_dir::{self, ephemeral::{self, Ephemeral}}, process::signals};
+use crate::{
+    cli::RunOptions,
+    control_plane::{ControlPlane, config::Plan, store::StorePlan},
+    data_dir::{
+        self,
+        ephemeral::{self, Ephemeral},
+    },
+    process::signals,
+};
 
 pub async fn execute(options: RunOptions) -> anyhow::Result<ExitCode> {
     let interrupts = signals::interrupts()?;

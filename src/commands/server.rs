@@ -7,7 +7,14 @@ use std::io::Write;
 use piecework_apiserver::NodeLossTolerations;
 
 use super::controller_options;
-use crate::{cli::{ServerOptions, idle_flags}, control_plane::{ControlPlane, config::Plan}, data_dir, host::node_name, node::{ownership, runtime::host_is_shutting_down}, process::signals};
+use crate::{
+    cli::{ServerOptions, idle_flags},
+    control_plane::{ControlPlane, config::Plan},
+    data_dir,
+    host::node_name,
+    node::{ownership, runtime::host_is_shutting_down},
+    process::signals,
+};
 
 pub async fn execute(options: ServerOptions) -> anyhow::Result<()> {
     if options.no_agent || options.no_controllers {
@@ -73,4 +80,3 @@ pub async fn execute(options: ServerOptions) -> anyhow::Result<()> {
     }
     Ok(())
 }
-

@@ -18,7 +18,11 @@ use piecework_store::{
     mark_whole,
 };
 
-use crate::{cli::store::{BackupOptions, CopyOptions, EtcdFlags, RestoreOptions, StoreCommand, StorePlace}, control_plane::store::{etcd_options, holds_store, superseded}, data_dir};
+use crate::{
+    cli::store::{BackupOptions, CopyOptions, EtcdFlags, RestoreOptions, StoreCommand, StorePlace},
+    control_plane::store::{etcd_options, holds_store, superseded},
+    data_dir,
+};
 
 /// Files below `DIR/pki/pki` that are the authority; the certificate is written last.
 const AUTHORITY: [&str; 3] = ["ca.key", "service-accounts.key", "ca.crt"];
@@ -70,7 +74,6 @@ async fn open(place: &StorePlace, flags: &EtcdFlags, new_above: Option<u64>) -> 
         StorePlace::Etcd(members) => EtcdStore::open(EtcdOptions { make, first_revision, ..etcd_options(members.clone(), flags)? }).await?,
     })
 }
-
 
 fn directory_of(given: Option<PathBuf>) -> anyhow::Result<PathBuf> {
     match given {

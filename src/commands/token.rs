@@ -16,7 +16,11 @@ use piecework_api::bootstrap_token::{self, ID_LENGTH, NAMESPACE, SECRET_LENGTH, 
 use piecework_client::clock::{Clock, SystemClock};
 
 use super::verbs;
-use crate::{cli::{TokenCommand, TokenCreateOptions, TokenOptions}, client::kubeconfig::{cluster_of, for_others, usual_cluster}, data_dir};
+use crate::{
+    cli::{TokenCommand, TokenCreateOptions, TokenOptions},
+    client::kubeconfig::{cluster_of, for_others, usual_cluster},
+    data_dir,
+};
 
 const ALPHABET: &[u8; 36] = b"abcdefghijklmnopqrstuvwxyz0123456789";
 

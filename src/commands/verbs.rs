@@ -8,7 +8,13 @@ use std::{process::ExitCode, time::Duration};
 use anyhow::Context;
 use kube::client::retry::RetryPolicy;
 
-use crate::{client::{kubeconfig::{cluster_of, usual_cluster}, retry}, data_dir};
+use crate::{
+    client::{
+        kubeconfig::{cluster_of, usual_cluster},
+        retry,
+    },
+    data_dir,
+};
 
 /// How often a verb asks again when the server says that it cannot answer now, as kubectl does. Then the user hears why.
 const BUSY_RETRIES: u32 = 10;

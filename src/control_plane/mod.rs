@@ -40,7 +40,16 @@ use tokio::{
 };
 
 use self::{config::Plan, signer::OwnAuthority, store::StorePlan};
-use crate::{client::kubeconfig::ADMINISTRATOR, data_dir, host::{node_address, process_identity}, node::{ended, ownership::{self, Owner}, runtime::Containers}};
+use crate::{
+    client::kubeconfig::ADMINISTRATOR,
+    data_dir,
+    host::{node_address, process_identity},
+    node::{
+        ended,
+        ownership::{self, Owner},
+        runtime::Containers,
+    },
+};
 
 /// The API server's names inside the cluster; clients in Pods check its certificate against one of them, or against the Service's address.
 const API_SERVICE_NAMES: [&str; 4] = ["kubernetes", "kubernetes.default", "kubernetes.default.svc", "kubernetes.default.svc.cluster.local"];
@@ -75,8 +84,7 @@ impl ControlPlane {
             lock = Some(ownership::lock(&plan.state).await?);
         }
         let shared = matches!(plan.store, StorePlan::Etcd(_));
-        let store =
-            plan.store.clone().within(memory_limit::of(plan.memory_limit).map(|limit| limit.bytes)).open(&plan.state).await?;
+        let store = plan.store.clone().within(memory_limit::of(plan.memory_limit).map(|limit| limit.bytes)).open(&plan.state).await?;
         let listener = bind(plan.listen)?;
         let address = listener.local_addr()?;
         let directory = plan.state.join("pki");
@@ -358,7 +366,6 @@ fn start_controllers(
     (tokio::spawn(async move { piecework_controllers::run_elected(&own, client, clock, options).await }), Some(elector))
 }
 
-
 fn component(apiserver: &ApiServer, name: &str) -> kube::Client {
     client(apiserver, &format!("system:piecework:{name}"))
 }
@@ -377,8 +384,6 @@ fn bind(address: SocketAddr) -> anyhow::Result<TcpListener> {
         Err(error) => bail!("cannot listen on {address}: {error}: choose another address with --listen"),
     }
 }
-
-
 
 #[cfg(test)]
 mod tests {

@@ -13,4 +13,3 @@ pub fn ended(agent: Result<Result<(), piecework_node::Error>, JoinError>) -> Str
         Err(error) => format!("the node agent ended: {error}"),
     }
 }
-

@@ -12,7 +12,7 @@ use std::{
 
 use anyhow::{Context, bail};
 
-use crate::{cli::node::RuntimeChoice};
+use crate::cli::node::RuntimeChoice;
 
 /// Its lock says that an agent works in the directory.
 const LOCK: &str = "agent.lock";

@@ -7,8 +7,6 @@ use std::{io, time::Duration};
 
 use tokio::runtime::{Builder, Runtime};
 
-
-
 /// Threads for work that blocks at one time; more waits. Each keeps some memory of its own while it lives.
 const BLOCKING_THREADS: usize = 64;
 /// How long such a thread lives without work.
@@ -17,7 +15,8 @@ const BLOCKING_THREAD_REST: Duration = Duration::from_secs(10);
 const BLOCKING_THREAD_WAKE_INTERVAL: Duration = Duration::from_secs(6);
 
 pub(super) fn build() -> io::Result<Runtime> {
-    let runtime = Builder::new_multi_thread().enable_all().max_blocking_threads(BLOCKING_THREADS).thread_keep_alive(BLOCKING_THREAD_REST).build()?;
+    let runtime =
+        Builder::new_multi_thread().enable_all().max_blocking_threads(BLOCKING_THREADS).thread_keep_alive(BLOCKING_THREAD_REST).build()?;
     runtime.spawn(async {
         loop {
             drop(tokio::task::spawn_blocking(|| ()));

@@ -11,7 +11,11 @@ pub mod signals;
 
 use std::{io::Write, path::PathBuf, process::ExitCode, time::Duration};
 
-use nix::sys::{prctl, resource::{Resource::RLIMIT_NOFILE, getrlimit, setrlimit}, stat::{Mode, umask}};
+use nix::sys::{
+    prctl,
+    resource::{Resource::RLIMIT_NOFILE, getrlimit, setrlimit},
+    stat::{Mode, umask},
+};
 use piecework_runtime::rootless::{self, Stay};
 use piecework_telemetry::format_error_chain;
 

@@ -29,7 +29,7 @@ mod kubernetes;
 mod machines;
 mod variants;
 
-use std::{path::Path, process::Command};
+use std::path::Path;
 
 use etcd_fixture::Etcd;
 use kubernetes::Kubernetes;
@@ -42,7 +42,6 @@ fn main() {
         trial("the same changes get the same answers", Kubernetes::without_controllers, changes::compare),
         trial("an edited schedule counts from the edit", Kubernetes::without_controllers, cron_job_controller::edit_while_stopped),
         trial("Jobs end the same with either server and either controller", Kubernetes::start, job_controller::compare),
-        trial("our node agent works for upstream, in a measurement that spares clusters with nodes", Kubernetes::start, measure),
     ];
     let mut trials = Vec::from(trials);
     trials.push(guard(agent::trial(), &[Requirement::Root]));
@@ -60,18 +59,6 @@ fn trial(name: &str, start: fn(Etcd) -> Kubernetes, check: impl AsyncFnOnce(&Kub
         tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(check(&upstream));
         Ok(())
     })
-}
-
-async fn measure(upstream: &Kubernetes) {
-    let bench = || {
-        let arguments = ["bench", "job", "--completions=20", "--nodes=1", "--kubeconfig"];
-        Command::new(fixture::PIECEWORK).args(arguments).arg(upstream.kubeconfig()).output().unwrap()
-    };
-    let first = bench();
-    assert!(first.status.success(), "{}", fixture::text(&first));
-    assert_eq!(upstream.kubectl(&["get", "job", "one", "--output=jsonpath={.status.completedIndexes}"]), "0-19");
-    let second = bench();
-    assert!(!second.status.success() && fixture::text(&second).contains("this cluster has Nodes"), "{}", fixture::text(&second));
 }
 
 async fn client(kubeconfig: &Path) -> kube::Client {

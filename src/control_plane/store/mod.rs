@@ -9,7 +9,10 @@ use std::{path::Path, sync::Arc};
 use anyhow::{Context, bail};
 use piecework_store::{EmbeddedOptions, EmbeddedStore, EtcdOptions, EtcdStore, Store, etcd::EtcdTls};
 
-use crate::{cli::store::{EtcdFlags, StoreChoice, StoreOptions}, host::process_identity};
+use crate::{
+    cli::store::{EtcdFlags, StoreChoice, StoreOptions},
+    host::process_identity,
+};
 
 /// The history of a store in etcd lies in memory, and may take one in so many parts of `--memory-limit`.
 pub const HISTORY_PARTS: usize = 4;
@@ -46,12 +49,7 @@ impl StorePlan {
 
     /// `state`: the directory of an embedded store's own.
     pub async fn open(self, state: &Path) -> anyhow::Result<Arc<dyn Store>> {
-        let embedded = |synced| {
-            EmbeddedStore::open(
-                &state.join("store"),
-                EmbeddedOptions { synced, ..EmbeddedOptions::default() },
-            )
-        };
+        let embedded = |synced| EmbeddedStore::open(&state.join("store"), EmbeddedOptions { synced, ..EmbeddedOptions::default() });
         let store: Arc<dyn Store> = match self {
             StorePlan::Embedded => {
                 superseded::refuse(state)?;
@@ -103,4 +101,3 @@ pub fn etcd_options(members: Vec<String>, flags: &EtcdFlags) -> anyhow::Result<E
 pub(crate) fn holds_store(directory: &Path) -> bool {
     directory.join("store").join(piecework_store::DATABASE_FILE).try_exists().unwrap_or(true)
 }
-

@@ -1,32 +1,40 @@
-//! `piecework bench`: the control plane under load. Everything is real, but only `containers` starts any: the others simulate nodes.
-//!
-//! In: how much of what. Out: a table on stdout, JSON on request. Never: a verdict; starts another house than `piecework server` does.
-
-mod containers;
-mod fleet;
-mod footprint;
-mod jobs;
-mod overload;
-mod report;
-mod server;
-mod watches;
-mod writes;
+//! Defines the command line.
 
 use std::path::PathBuf;
 
-use anyhow::bail;
-use clap::{Args, Subcommand};
-use tokio::sync::watch;
-
-use fleet::Fleet;
+use clap::{Args, Parser, Subcommand};
+use piecework::cli::store::StoreOptions;
 use piecework_node::limits::DEFAULT_MAX_PODS;
-use report::{Figure, Report};
 
-use crate::{signals, store::options::StoreOptions};
+use crate::{suites::Suite, workloads::overload};
+
+/// Benchmark the piecework control plane, with simulated nodes or real containers.
+#[derive(Debug, Parser)]
+#[command(name = "piecework-bench", version, propagate_version = true)]
+pub struct Arguments {
+    /// Log more to stderr; may be repeated.
+    #[arg(short, long, action = clap::ArgAction::Count, global = true)]
+    pub verbose: u8,
+    #[command(flatten)]
+    pub options: BenchOptions,
+    #[command(subcommand)]
+    pub command: Command,
+}
+
+#[derive(Debug, Subcommand)]
+pub enum Command {
+    #[command(flatten)]
+    Workload(Box<Workload>),
+    /// Run a fixed set of benchmarks and write target/bench/NAME.json.
+    ///
+    /// Needs the source checkout and `scripts/setup bench`. The environment variables BENCH_ROUNDS,
+    /// BENCH_LONG_ROUNDS and BENCH_CONTAINERS set the sizes.
+    Suite { name: Suite },
+}
 
 /// What to measure.
 #[derive(Debug, Clone, Subcommand)]
-pub enum Measurement {
+pub enum Workload {
     /// One Indexed Job: creation to Complete, Pods per second.
     Job(JobOptions),
     /// Many Jobs of one Pod each, submitted by several clients over TLS: Jobs per second.
@@ -51,8 +59,6 @@ pub enum Measurement {
 
 #[derive(Debug, Clone, Args)]
 pub struct BenchOptions {
-    #[command(subcommand)]
-    pub measurement: Measurement,
     /// Also write the figures to this file as JSON.
     #[arg(long, value_name = "FILE", global = true)]
     pub json: Option<PathBuf>,
@@ -149,7 +155,7 @@ pub struct WatchesOptions {
     /// Pods that change in turn.
     #[arg(long, default_value_t = 100)]
     pub pods: u32,
-    /// The program whose server is measured [default: this one].
+    /// The piecework binary to measure [default: $PIECEWORK_PROGRAM, or the one next to this binary].
     #[arg(long, value_name = "PIECEWORK")]
     pub program: Option<PathBuf>,
 }
@@ -172,7 +178,7 @@ pub struct ContainersOptions {
     #[arg(long, value_name = "CONTAINERS", default_value_t = 0)]
     #[arg(value_parser = clap::value_parser!(u16).range(..i64::from(DEFAULT_MAX_PODS)))]
     pub beside: u16,
-    /// Where images are kept, and without --work-dir where the measured server works [default: as for `server`].
+    /// Where images are kept, and without --work-dir where the measured server works [default: as for `piecework server`].
     #[arg(long, value_name = "DIR")]
     pub data_dir: Option<PathBuf>,
 }
@@ -201,56 +207,12 @@ pub struct NodesOptions {
     pub nodes: u32,
 }
 
-pub async fn main(options: BenchOptions) -> anyhow::Result<()> {
-    // One for all rounds: a signal between two of them would be lost.
-    let interrupted = signals::shutdown()?;
-    let mut report = Report::default();
-    for _ in 0..options.rounds.max(1) {
-        report.add(round(&options, interrupted.clone()).await?);
-    }
-    report.print();
-    match &options.json {
-        Some(path) => report.write(path),
-        None => Ok(()),
-    }
-}
+#[cfg(test)]
+mod tests {
+    use clap::CommandFactory;
 
-/// Also one that is interrupted leaves nothing: a store can have some GiB by then.
-async fn round(options: &BenchOptions, interrupted: watch::Receiver<bool>) -> anyhow::Result<Vec<Figure>> {
-    let work_dir = options.work_dir.as_deref();
-    let (servers, cluster, nodes) = match &options.measurement {
-        Measurement::Job(job) => (&job.servers, job.cluster.kubeconfig.as_deref(), job.nodes.nodes),
-        Measurement::Jobs { jobs, cluster } => (&jobs.servers, cluster.kubeconfig.as_deref(), jobs.nodes.nodes),
-        Measurement::Footprint(jobs) => (&jobs.servers, None, jobs.nodes.nodes),
-        Measurement::Writes(writes) => (&writes.servers, writes.cluster.kubeconfig.as_deref(), 0),
-        Measurement::Overload(overload) => (&overload.servers, None, overload.nodes.nodes),
-        Measurement::Watches(watches) => return until(interrupted, watches::run(watches, work_dir)).await,
-        Measurement::Containers(containers) => return containers::run(containers, work_dir, interrupted).await,
-    };
-    if cluster.is_some() && options.rounds > 1 {
-        bail!("--rounds: each round needs a new cluster, so with --kubeconfig there is only one");
-    }
-    let fleet = Fleet::start(work_dir, servers, cluster, nodes).await?;
-    let figures = until(interrupted, measure(&fleet, &options.measurement)).await;
-    fleet.stop().await?;
-    figures
-}
-
-async fn measure(fleet: &Fleet, measurement: &Measurement) -> anyhow::Result<Vec<Figure>> {
-    match measurement {
-        Measurement::Job(job) => jobs::one(fleet, job).await,
-        Measurement::Jobs { jobs, .. } => jobs::many(fleet, jobs).await,
-        Measurement::Footprint(jobs) => footprint::run(fleet, jobs).await,
-        Measurement::Writes(writes) => writes::run(fleet, writes).await,
-        Measurement::Overload(overload) => overload::run(fleet, overload).await,
-        Measurement::Watches(_) | Measurement::Containers(_) => Ok(Vec::new()),
-    }
-}
-
-async fn until<T>(mut interrupted: watch::Receiver<bool>, work: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
-    tokio::select! {
-        biased;
-        _ = interrupted.wait_for(|interrupted| *interrupted) => bail!("interrupted"),
-        done = work => done,
+    #[test]
+    fn command_line_is_consistent() {
+        super::Arguments::command().debug_assert();
     }
 }

@@ -15,6 +15,13 @@ use std::{
 use anyhow::{Context, bail};
 use k8s_openapi::api::core::v1::Node;
 use kube::{Api, api::ListParams};
+use piecework::{
+    cli::store::StoreChoice,
+    client::kubeconfig::{client_of, cluster_of},
+    control_plane::{ControlPlane, config::Plan},
+    data_dir,
+    host::process_identity,
+};
 use piecework_apiserver::pki::Pki;
 use piecework_client::{
     clock::{Clock, SystemClock},
@@ -25,13 +32,7 @@ use piecework_runtime::scripted::ScriptedRuntime;
 use tempfile::TempDir;
 use tokio::{sync::watch, task::JoinHandle};
 
-use super::ServersOptions;
-use crate::{
-    house::House,
-    kubeconfig::{client_of, cluster_of},
-    plan::Plan,
-    store::options::StoreChoice,
-};
+use crate::cli::ServersOptions;
 
 /// The image of every container; it has one empty layer.
 pub const IMAGE: &str = "bench.piecework.dev/empty:1";
@@ -40,7 +41,7 @@ const PODS_PER_NODE: u32 = 10_000;
 
 pub struct Fleet {
     /// One, or several that share their store; none where somebody else's cluster is measured.
-    houses: Vec<House>,
+    houses: Vec<ControlPlane>,
     /// Of each server.
     kubeconfigs: Vec<PathBuf>,
     agents: Vec<JoinHandle<Result<(), piecework_node::Error>>>,
@@ -132,20 +133,20 @@ impl Fleet {
     }
 }
 
-async fn start_houses(directory: &Path, servers: &ServersOptions, nodes: u32) -> anyhow::Result<Vec<House>> {
+async fn start_houses(directory: &Path, servers: &ServersOptions, nodes: u32) -> anyhow::Result<Vec<ControlPlane>> {
     if matches!(servers.store.store, StoreChoice::Embedded) && servers.servers != 1 {
         bail!("--servers: several servers need a store that they can share (--store etcd=URL)");
     }
     // Nothing of an earlier round.
-    let keys = format!("bench-{}/", crate::house::process_identity());
+    let keys = format!("bench-{}/", process_identity());
     let mut houses = Vec::new();
     for number in 0..servers.servers {
-        let state = crate::data_directory::prepare(Some(directory.join(format!("state-{number}"))))?;
+        let state = data_dir::prepare(Some(directory.join(format!("state-{number}"))))?;
         let plan = Plan::short_lived(state, servers.store.plan(&keys)?, piecework_controllers::Options::default());
         // Without nodes it is the API server that is measured, and nobody else follows what is written.
         let (store_limit, memory_limit) = (servers.store.store_limit, servers.store.memory_limit);
         let plan = Plan { controllers: plan.controllers.filter(|_| nodes > 0), store_limit, memory_limit, ..plan };
-        houses.push(House::start(plan).await?);
+        houses.push(ControlPlane::start(plan).await?);
     }
     Ok(houses)
 }

@@ -5,6 +5,7 @@
 use std::{fs, path::Path};
 
 use anyhow::Context;
+use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::json;
 
 pub struct Figure {
@@ -19,24 +20,59 @@ impl Figure {
     }
 }
 
-struct Row {
-    name: String,
-    unit: &'static str,
-    values: Vec<f64>,
+/// One thing that was measured, once in each round.
+#[derive(Serialize, Deserialize)]
+pub struct Row {
+    pub name: String,
+    pub unit: String,
+    #[serde(deserialize_with = "skip_nulls")]
+    pub values: Vec<f64>,
 }
 
-#[derive(Default)]
+impl Row {
+    pub fn new(name: impl Into<String>, unit: &str, values: Vec<f64>) -> Self {
+        Row { name: name.into(), unit: unit.into(), values }
+    }
+
+    /// As one more round of the row with its name.
+    pub fn add_to(self, rows: &mut Vec<Row>) {
+        match rows.iter_mut().find(|row| row.name == self.name) {
+            Some(row) => row.values.extend(self.values),
+            None => rows.push(self),
+        }
+    }
+
+    /// Round by round, how often this one's value holds the other's.
+    pub fn times(&self, other: &Row) -> Self {
+        let values = self.values.iter().zip(&other.values).map(|(ours, theirs)| ours / theirs).collect();
+        Row { name: format!("  {} / {}", self.name, other.name), unit: "x".into(), values }
+    }
+
+    /// The same where the two were not measured in turn.
+    pub fn times_median(&self, other: &Row) -> Self {
+        self.times(&Row::new(&other.name, &other.unit, vec![quantile(&mut other.values.clone(), 0.5); self.values.len()]))
+    }
+
+    /// For `load` before each round.
+    pub fn of_load() -> Self {
+        Row::new("load when a round began", "", Vec::new())
+    }
+}
+
+/// JSON has no infinity or NaN, so a ratio with a zero denominator is written as `null`.
+fn skip_nulls<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<f64>, D::Error> {
+    Ok(Vec::<Option<f64>>::deserialize(deserializer)?.into_iter().flatten().collect())
+}
+
+#[derive(Default, Deserialize)]
 pub struct Report {
-    rows: Vec<Row>,
+    pub rows: Vec<Row>,
 }
 
 impl Report {
     pub fn add(&mut self, figures: Vec<Figure>) {
         for figure in figures {
-            match self.rows.iter_mut().find(|row| row.name == figure.name) {
-                Some(row) => row.values.push(figure.value),
-                None => self.rows.push(Row { name: figure.name, unit: figure.unit, values: vec![figure.value] }),
-            }
+            Row::new(figure.name, figure.unit, vec![figure.value]).add_to(&mut self.rows);
         }
     }
 
@@ -53,7 +89,7 @@ impl Report {
         let document = json!({
             "load": load.trim(),
             "cores": std::thread::available_parallelism().map_or(1, usize::from),
-            "rows": self.rows.iter().map(|row| json!({"name": row.name, "unit": row.unit, "values": row.values})).collect::<Vec<_>>(),
+            "rows": self.rows,
         });
         fs::write(path, serde_json::to_string_pretty(&document)?).with_context(|| format!("write {}", path.display()))
     }
@@ -63,15 +99,4 @@ impl Report {
 pub fn quantile(values: &mut [f64], share: f64) -> f64 {
     values.sort_by(f64::total_cmp);
     values.get((values.len().saturating_sub(1) as f64 * share) as usize).copied().unwrap_or_default()
-}
-
-/// A field of this process's memory in MiB: `VmRSS`, or `VmHWM` for its peak.
-pub fn resident_mebibytes(field: &str) -> f64 {
-    resident_mebibytes_of("self", field)
-}
-
-/// The same of another process.
-pub fn resident_mebibytes_of(process: &str, field: &str) -> f64 {
-    let status = fs::read_to_string(format!("/proc/{process}/status")).unwrap_or_default();
-    crate::memory_limit::field(&status, field).unwrap_or_default() as f64 / f64::from(1 << 20)
 }

@@ -1,64 +1,74 @@
-//! A server in a process of its own, for what must be measured apart from its clients.
-//!
-//! In: a directory to work in. Out: clients, and the server's memory. Never: a process left behind.
+//! Runs `piecework server` as a child process, to measure it separately from its clients.
 
 use std::{
+    env,
     io::{BufRead, BufReader},
-    path::Path,
+    path::{Path, PathBuf},
     process::{Child, Command, Stdio},
 };
 
-use anyhow::{Context, bail};
-use tempfile::TempDir;
+use anyhow::{Context, ensure};
+use nix::{
+    sys::signal::{Signal, kill},
+    unistd::Pid,
+};
+use piecework::client::kubeconfig::client_of;
 
-use super::report::resident_mebibytes_of;
-use crate::kubeconfig::client_of;
+use crate::usage::memory_mib;
 
+/// Returns the `piecework` binary to measure: `$PIECEWORK_PROGRAM`, or the one next to this binary.
+pub fn find_binary() -> anyhow::Result<PathBuf> {
+    let binary = match env::var_os("PIECEWORK_PROGRAM") {
+        Some(path) => path.into(),
+        None => env::current_exe()?.with_file_name("piecework"),
+    };
+    ensure!(binary.exists(), "{} does not exist: build it or set PIECEWORK_PROGRAM", binary.display());
+    Ok(binary)
+}
+
+/// A running server. Dropping it terminates the process and waits for it.
 pub struct Server {
     child: Child,
-    directory: TempDir,
+    pub kubeconfig: PathBuf,
 }
 
 impl Server {
-    /// Starts the program (this one, if none is given) as a server without controllers and agent, so that nobody but the measurement
-    /// writes, and waits until it is ready.
-    pub fn start(program: Option<&Path>, work_dir: Option<&Path>) -> anyhow::Result<Self> {
-        let own = std::env::current_exe()?;
-        let mut builder = tempfile::Builder::new();
-        let builder = builder.prefix("piecework-bench-");
-        let directory =
-            work_dir.map_or_else(|| builder.tempdir(), |base| builder.tempdir_in(base)).context("make a directory to work in")?;
-        let child = Command::new(program.unwrap_or(&own))
-            .args(["server", "--no-agent", "--no-controllers", "--listen", "127.0.0.1:0", "--data-dir"])
-            .arg(directory.path().join("state"))
+    /// Starts a server on a free loopback port and waits until it is ready.
+    pub fn start(binary: &Path, data_dir: &Path, flags: &[&str]) -> anyhow::Result<Self> {
+        let child = Command::new(binary)
+            .args(["server", "--listen", "127.0.0.1:0", "--data-dir"])
+            .arg(data_dir)
+            .args(flags)
             .stdin(Stdio::null())
             .stdout(Stdio::piped())
             .spawn()
-            .context("start a server")?;
-        let mut server = Server { child, directory };
-        let output = server.child.stdout.take().context("the server's output")?;
+            .with_context(|| format!("failed to start {}", binary.display()))?;
+        let mut server = Server { child, kubeconfig: data_dir.join("kubeconfig") };
         let mut line = String::new();
-        BufReader::new(output).read_line(&mut line)?;
-        if !line.starts_with("ready: ") {
-            bail!("the server did not start: {line:?}");
-        }
+        BufReader::new(server.child.stdout.take().expect("stdout is piped")).read_line(&mut line)?;
+        ensure!(line.starts_with("ready: "), "the server did not start: {line:?}");
         Ok(server)
     }
 
-    /// A client with a TLS connection of its own.
+    /// Returns a client with its own TLS connection.
     pub async fn client(&self) -> anyhow::Result<kube::Client> {
-        client_of(&self.directory.path().join("state/kubeconfig")).await
+        client_of(&self.kubeconfig).await
     }
 
-    /// The server's memory in MiB: `VmRSS`, or `VmHWM` for its peak.
-    pub fn mebibytes(&self, field: &str) -> f64 {
-        resident_mebibytes_of(&self.child.id().to_string(), field)
+    pub fn pid(&self) -> u32 {
+        self.child.id()
+    }
+
+    /// Returns [`memory_mib`] for the server.
+    pub fn memory_mib(&self, field: &str) -> f64 {
+        memory_mib(self.pid(), field)
     }
 }
 
 impl Drop for Server {
     fn drop(&mut self) {
-        let _ = self.child.kill();
+        // SIGKILL would leave the node agent's mounts and bridge behind.
+        let _ = kill(Pid::from_raw(self.pid().cast_signed()), Signal::SIGTERM);
         let _ = self.child.wait();
     }
 }

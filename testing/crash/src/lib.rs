@@ -13,19 +13,19 @@
 
 mod audit;
 mod cron_jobs;
-mod scheduled_runs;
 pub mod faults;
-mod resource_usage;
+mod kill_targets;
+mod leaks;
 mod ledger;
-mod wait;
+mod orphans;
 mod points;
 mod process;
-mod leaks;
+mod resource_usage;
 mod rounds;
+mod scheduled_runs;
 pub mod soak;
-mod orphans;
 mod user;
-mod kill_targets;
+mod wait;
 mod workload;
 
 use std::{collections::BTreeMap, path::PathBuf};

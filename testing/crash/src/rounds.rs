@@ -10,13 +10,11 @@ use rand::Rng;
 use tokio::time::{Instant, timeout};
 
 use crate::{
-    Agent, Options, Summary, audit, faults,
-    wait::STUCK,
+    Agent, Options, Summary, audit, faults, kill_targets, leaks,
     points::{self, Moment, Point},
     process::{Launcher, Process},
-    leaks,
     user::{self, User},
-    kill_targets,
+    wait::STUCK,
 };
 
 /// The latest moment at which somebody is killed, after the server was ready or has begun to start.
@@ -132,7 +130,9 @@ impl Run {
         self.kill_server().await?;
         let moment = Moment::choose(point, &mut self.user.random);
         let mut server = self.launcher.server(moment.environment(&self.library))?;
-        let worked = timeout(STUCK, self.work_until_death(&mut server)).await.context("it lives");
+        let worked = timeout(STUCK, self.work_until_death(&mut server))
+            .await
+            .context("the server did not crash; was it built with `--features crash-points`?");
         worked.flatten().with_context(|| format!("a server that dies at {moment}"))?;
         self.summary.servers_killed += 1;
         *self.summary.at_points.entry(point).or_default() += 1;

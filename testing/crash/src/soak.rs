@@ -10,9 +10,9 @@ use tokio::time::Instant;
 use crate::{
     Agent, Options, Work, audit,
     cron_jobs::CronJobs,
-    resource_usage,
-    process::Launcher,
     leaks,
+    process::Launcher,
+    resource_usage,
     user::{self, User},
 };
 

@@ -20,10 +20,10 @@ use tokio::time::Instant;
 use crate::{
     Options,
     audit::{self, CONTROLLER_UID},
-    scheduled_runs::{self, Step},
     ledger::{Deletion, Entry, Ledger, NUMBER},
-    wait::{STUCK, next},
     orphans,
+    scheduled_runs::{self, Step},
+    wait::{STUCK, next},
     workload::{self, Shape},
 };
 

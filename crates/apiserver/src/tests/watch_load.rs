@@ -1,4 +1,4 @@
-//! Many watches while many write: everybody sees every event once and in order. `piecework bench watches` does the same over sockets, with
+//! Many watches while many write: everybody sees every event once and in order. `piecework-bench watches` does the same over sockets, with
 //! a thousand.
 
 use super::*;

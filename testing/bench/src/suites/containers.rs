@@ -1,15 +1,7 @@
-//! Containers per second (`cargo bench --bench containers`): one Job of many `true` containers beside what else starts programs on one
-//! machine, each with the same number at a time. Only `runc run`, `ctr run` and Kubernetes make containers; the others start plain
-//! processes.
+//! Compares container throughput with other ways to start programs on one host.
 //!
-//! In: the release binary built by `cargo bench`; the opponents, from Debian, PyPI and conda-forge (`scripts/setup bench`). Out: a
-//! report (`support`).
-//! Never: a verdict. Ours and the opponents alternate in every round, and each ratio is of one round.
-#![allow(clippy::unwrap_used, clippy::disallowed_methods)]
-
-#[path = "../tests/fixture/mod.rs"]
-mod fixture;
-mod support;
+//! All run at the same concurrency and alternate in every round. Only `runc run`, `ctr run` and
+//! Kubernetes create containers; the other baselines start plain processes.
 
 use std::{
     fs,
@@ -20,22 +12,19 @@ use std::{
     time::Instant,
 };
 
-use fixture::Server;
 use serde_json::{Value, json};
-use support::Row;
+
+use crate::{fixture, report::Row, usage};
 
 /// At a time, for all.
 const CONCURRENCY: usize = 8;
 
-fn main() {
-    if !fixture::is_root() {
-        eprintln!("bench: containers need root");
-        std::process::exit(1);
-    }
-    let (rounds, containers) = (support::setting("BENCH_ROUNDS", 5), support::setting("BENCH_CONTAINERS", 1000));
+pub fn run() -> Vec<Row> {
+    let (rounds, containers) = (super::setting("BENCH_ROUNDS", 5), super::setting("BENCH_CONTAINERS", 1000));
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-    let server = Server::start();
-    let jobs = runtime.block_on(support::connect(&server));
+    let data_dir = super::create_data_dir();
+    let server = super::start_server(data_dir.path(), &[]);
+    let jobs = runtime.block_on(super::connect(&server));
     let directory = tempfile::tempdir().unwrap();
     let bundle = make_bundle(directory.path());
     let containerd = Containerd::start(directory.path());
@@ -55,10 +44,10 @@ fn main() {
     }
     let mut load = Row::of_load();
     for round in 0..rounds {
-        load.values.push(support::load());
-        let manifest = support::manifest(&format!("many-{round}"), containers, CONCURRENCY, "true");
-        ours.values.push(containers as f64 / runtime.block_on(support::job(&jobs, manifest, async {})));
-        runc.values.push(200.0 / many(200, |number| run(&bundle, round, number)));
+        load.values.push(usage::load_average());
+        let manifest = super::manifest(&format!("many-{round}"), containers, CONCURRENCY, "true");
+        ours.values.push(containers as f64 / runtime.block_on(super::job(&jobs, manifest, async {})));
+        runc.values.push(200.0 / many(200, |number| build_runc_command(&bundle, round, number)));
         ctr.values.push(100.0 / many(100, |number| containerd.command(&bundle.join("rootfs"), round, number)));
         for (row, script, count) in &mut scripts {
             row.values.push(*count as f64 / others(script, *count));
@@ -68,12 +57,12 @@ fn main() {
     let scripted: Vec<Row> = scripts.into_iter().map(|(row, ..)| row).collect();
     let mut rows: Vec<Row> = [&runc, &ctr].into_iter().chain(&scripted).map(|theirs| ours.times(theirs)).collect();
     rows.extend([ours, runc, ctr].into_iter().chain(scripted).chain([load]));
-    support::report("containers", &format!("{containers} `true` containers of one Job, {CONCURRENCY} at a time, and the opponents"), &rows);
+    rows
 }
 
-/// Seconds that `benches/opponents/NAME` measured for so many programs. It runs in a network of its own: they talk to themselves only.
+/// Seconds that `testing/bench/baselines/NAME` measured for so many programs. It runs in a network of its own: they talk to themselves only.
 fn others(name: &str, count: usize) -> f64 {
-    let script = fixture::repository().join("benches/opponents").join(name);
+    let script = fixture::repository().join("testing/bench/baselines").join(name);
     // Names are looked up only where there is an address beside 127.0.0.1.
     let inside = "ip link set lo up && ip address add 192.0.2.1/32 dev lo && exec \"$0\" \"$@\"";
     let output = Command::new("unshare")
@@ -127,7 +116,7 @@ fn make_bundle(directory: &Path) -> PathBuf {
     bundle
 }
 
-fn run(bundle: &Path, round: usize, number: usize) -> Command {
+fn build_runc_command(bundle: &Path, round: usize, number: usize) -> Command {
     let mut command = Command::new("runc");
     command.args(["run", "--bundle"]).arg(bundle).arg(format!("piecework-bench-{}-{round}-{number}", std::process::id()));
     command

@@ -1,14 +1,8 @@
-//! Jobs on simulated nodes (`cargo bench --bench jobs`): large ones, many, what they leave behind, and a server under too much load.
+//! Runs the Job, footprint and overload workloads on simulated nodes.
 //!
-//! In: the release binary built by `cargo bench`; each measurement is one `piecework bench`. Out: a report (`support`). Never: a verdict;
-//! two measurements in one process, whose peak of memory would be that of the larger.
-#![allow(clippy::unwrap_used, clippy::disallowed_methods)]
+//! Each workload gets its own process, so that its peak RSS is independent of the others.
 
-#[path = "../tests/fixture/mod.rs"]
-mod fixture;
-mod support;
-
-use support::Row;
+use crate::{report::Row, usage};
 
 /// A round of these takes some three minutes.
 const SHORT: [&[&str]; 6] = [
@@ -36,15 +30,15 @@ const LONG: [&[&str]; 11] = [
     &["overload", "--requests=1", "--clients=2", "--flood=large-pods", "--memory-limit=1Gi", "--seconds=30"],
 ];
 
-fn main() {
-    let rounds = support::setting("BENCH_ROUNDS", 5);
+pub fn run() -> Vec<Row> {
+    let rounds = super::setting("BENCH_ROUNDS", 5);
     let short = (0..rounds).flat_map(|_| SHORT);
-    let long = (0..support::setting("BENCH_LONG_ROUNDS", rounds)).flat_map(|_| LONG);
+    let long = (0..super::setting("BENCH_LONG_ROUNDS", rounds)).flat_map(|_| LONG);
     let (mut rows, mut load) = (Vec::<Row>::new(), Row::of_load());
     for arguments in short.chain(long) {
-        load.values.push(support::load());
-        println!("piecework bench {}, at load {}", arguments.join(" "), support::load());
-        for measured in support::piecework_bench(arguments) {
+        load.values.push(usage::load_average());
+        println!("piecework-bench {}, at load {}", arguments.join(" "), usage::load_average());
+        for measured in super::piecework_bench(arguments) {
             // At once: a later one that fails must not take an hour of figures with it.
             println!("    {}: {:.2?} {}", measured.name, measured.values, measured.unit);
             measured.add_to(&mut rows);
@@ -58,5 +52,5 @@ fn main() {
     let cost = "processor time for each Pod";
     ratios.extend(of(1_000_000, cost).zip(of(10_000, cost)).map(|(large, small)| large.times_median(small)));
     rows.extend(ratios.into_iter().chain([load]));
-    support::report("jobs", "Jobs on simulated nodes: durable, over the real API", &rows);
+    rows
 }

@@ -1,14 +1,22 @@
-//! What the measurements share: Jobs and how long they take, and a report beside the figures of before.
-//!
-//! In: a server of `tests/fixture`, values of each round. Out: times; a table on stdout, `target/bench/NAME.json`. Never: a verdict.
-#![allow(dead_code)] // Each measurement uses a part.
+//! The fixed benchmark suites that `make bench` runs, and the steps they share.
+// Like tests, suites use real time and panic when their setup fails.
+#![allow(clippy::unwrap_used, clippy::disallowed_methods)]
+
+mod containers;
+mod jobs;
+mod kubernetes;
+mod server;
+mod writes;
 
 use std::{
     fs,
+    path::Path,
     process::{Command, Stdio},
     time::Instant,
 };
 
+use anyhow::ensure;
+use clap::ValueEnum;
 use futures::{StreamExt, TryStreamExt};
 use k8s_openapi::api::batch::v1::Job;
 use kube::{
@@ -16,17 +24,79 @@ use kube::{
     api::{DeleteParams, PostParams, PropagationPolicy, WatchEvent, WatchParams},
 };
 use serde_json::{Value, json};
+use tempfile::TempDir;
 
-use crate::fixture::Server;
+use crate::{
+    cli::BenchOptions,
+    fixture,
+    report::{Report, Row},
+    server::{Server, find_binary},
+};
 
-pub async fn connect(server: &Server) -> Api<Job> {
-    let kubeconfig = kube::config::Kubeconfig::read_from(server.kubeconfig()).unwrap();
-    let config = kube::Config::from_custom_kubeconfig(kubeconfig, &Default::default()).await.unwrap();
-    Api::default_namespaced(kube::Client::try_from(config).unwrap())
+#[derive(Debug, Clone, Copy, ValueEnum)]
+pub enum Suite {
+    /// Startup time, Job latency and idle usage of one server (needs root).
+    Server,
+    /// Container throughput, compared with runc, containerd and batch systems (needs root).
+    Containers,
+    /// Durable write throughput, compared with etcd.
+    Writes,
+    /// Control plane throughput, compared with upstream Kubernetes.
+    Kubernetes,
+    /// Large Jobs, many Jobs and overload, on simulated nodes.
+    Jobs,
+}
+
+/// Runs `suite`, prints its results and writes them to `--json` or `target/bench/NAME.json`.
+pub fn run(suite: Suite, options: &BenchOptions) -> anyhow::Result<()> {
+    ensure!(options.rounds == 1, "--rounds does not apply to suites: set BENCH_ROUNDS");
+    ensure!(options.work_dir.is_none(), "--work-dir does not apply to suites: set TMPDIR");
+    if matches!(suite, Suite::Server | Suite::Containers) {
+        ensure!(piecework::data_dir::is_root(), "this suite runs containers and needs root");
+    }
+    // The baselines inherit this setting, and must run with the host's default.
+    let _ = nix::sys::prctl::set_thp_disable(false);
+    let (name, rows) = match suite {
+        Suite::Server => ("server", server::run()),
+        Suite::Containers => ("containers", containers::run()),
+        Suite::Writes => ("writes", writes::run()),
+        Suite::Kubernetes if !fixture::has_kubernetes() => {
+            println!("skipped: Kubernetes is not installed (run scripts/kubernetes)");
+            return Ok(());
+        }
+        Suite::Kubernetes => ("kubernetes", kubernetes::run()),
+        Suite::Jobs => ("jobs", jobs::run()),
+    };
+    let report = Report { rows };
+    report.print();
+    let directory = fixture::repository().join("target/bench");
+    fs::create_dir_all(&directory)?;
+    let path = options.json.clone().unwrap_or_else(|| directory.join(format!("{name}.json")));
+    report.write(&path)?;
+    println!("wrote {}", path.display());
+    Ok(())
+}
+
+/// Creates a temporary data directory that contains the busybox image.
+fn create_data_dir() -> TempDir {
+    let data_dir = TempDir::with_prefix("piecework-bench-").unwrap();
+    let layout = fixture::build_busybox_layout().unwrap();
+    let mut import = Command::new(find_binary().unwrap());
+    let output = import.args(["image", "import", "--data-dir"]).args([data_dir.path(), layout.path()]).output().unwrap();
+    assert!(output.status.success(), "failed to import busybox: {}", fixture::text(&output));
+    data_dir
+}
+
+fn start_server(data_dir: &Path, flags: &[&str]) -> Server {
+    Server::start(&find_binary().unwrap(), data_dir, flags).unwrap()
+}
+
+async fn connect(server: &Server) -> Api<Job> {
+    Api::default_namespaced(server.client().await.unwrap())
 }
 
 /// A Job of busybox containers.
-pub fn manifest(name: &str, completions: usize, parallelism: usize, program: &str) -> Value {
+fn manifest(name: &str, completions: usize, parallelism: usize, program: &str) -> Value {
     json!({
         "apiVersion": "batch/v1", "kind": "Job", "metadata": {"name": name},
         "spec": {"completions": completions, "parallelism": parallelism, "template": {"spec": {
@@ -35,7 +105,7 @@ pub fn manifest(name: &str, completions: usize, parallelism: usize, program: &st
 }
 
 /// Seconds from the creation of a Job until its Complete condition was seen. Then `look` is awaited, and everything of the Job removed.
-pub async fn job(jobs: &Api<Job>, manifest: Value, look: impl Future<Output = ()>) -> f64 {
+async fn job(jobs: &Api<Job>, manifest: Value, look: impl Future<Output = ()>) -> f64 {
     let job: Job = serde_json::from_value(manifest).unwrap();
     let name = job.metadata.name.as_deref().unwrap();
     let start = Instant::now();
@@ -57,117 +127,17 @@ pub async fn job(jobs: &Api<Job>, manifest: Value, look: impl Future<Output = ()
 }
 
 /// A number from the environment.
-pub fn setting(name: &str, default: usize) -> usize {
+fn setting(name: &str, default: usize) -> usize {
     std::env::var(name).map_or(default, |text| text.parse().unwrap())
 }
 
-/// What `piecework bench` measures with these arguments: a server and its clients in a process of their own.
-pub fn piecework_bench(arguments: &[&str]) -> Vec<Row> {
+/// What `piecework-bench` measures with these arguments: a server and its clients in a process of their own.
+fn piecework_bench(arguments: &[&str]) -> Vec<Row> {
     let figures = tempfile::NamedTempFile::new().unwrap();
-    let mut command = Command::new(crate::fixture::PIECEWORK);
-    command.arg("bench").args(arguments).arg("--json").arg(figures.path()).stdout(Stdio::null());
+    let mut command = Command::new(std::env::current_exe().unwrap());
+    command.args(arguments).arg("--json").arg(figures.path()).stdout(Stdio::null());
     // Under load it warns of much, as of Events that it drops.
     let output = command.output().unwrap();
-    assert!(output.status.success(), "{command:?}: {}", crate::fixture::text(&output));
-    rows_of(&fs::read(figures).unwrap())
-}
-
-/// Of a report in JSON.
-fn rows_of(text: &[u8]) -> Vec<Row> {
-    let document: Value = serde_json::from_slice(text).unwrap();
-    let row = |row: &Value| {
-        let values = row["values"].as_array().unwrap().iter().filter_map(Value::as_f64).collect();
-        Row::new(row["name"].as_str().unwrap(), row["unit"].as_str().unwrap(), values)
-    };
-    document["rows"].as_array().unwrap().iter().map(row).collect()
-}
-
-/// One thing that was measured, once in each round.
-pub struct Row {
-    pub name: String,
-    pub unit: String,
-    pub values: Vec<f64>,
-}
-
-impl Row {
-    pub fn new(name: impl Into<String>, unit: &str, values: Vec<f64>) -> Self {
-        Row { name: name.into(), unit: unit.into(), values }
-    }
-
-    /// As one more round of the row with its name.
-    pub fn add_to(self, rows: &mut Vec<Row>) {
-        match rows.iter_mut().find(|row| row.name == self.name) {
-            Some(row) => row.values.extend(self.values),
-            None => rows.push(self),
-        }
-    }
-
-    /// Round by round, how often this one's value holds the other's.
-    pub fn times(&self, other: &Row) -> Self {
-        let values = self.values.iter().zip(&other.values).map(|(ours, theirs)| ours / theirs).collect();
-        Row { name: format!("  {} / {}", self.name, other.name), unit: "x".into(), values }
-    }
-
-    /// The same where the two were not measured in turn.
-    pub fn times_median(&self, other: &Row) -> Self {
-        self.times(&Row::new(&other.name, &other.unit, vec![median(&other.values); self.values.len()]))
-    }
-
-    /// For `load` before each round.
-    pub fn of_load() -> Self {
-        Row::new("load when a round began", "", Vec::new())
-    }
-}
-
-fn sorted(values: &[f64]) -> Vec<f64> {
-    let mut sorted = values.to_vec();
-    sorted.sort_by(f64::total_cmp);
-    sorted
-}
-
-fn median(values: &[f64]) -> f64 {
-    sorted(values).get(values.len() / 2).copied().unwrap_or(f64::NAN)
-}
-
-pub fn load() -> f64 {
-    fs::read_to_string("/proc/loadavg").unwrap().split(' ').next().unwrap().parse().unwrap()
-}
-
-/// That a process has used since it began.
-pub fn processor_seconds(process: u32) -> f64 {
-    let stat = fs::read_to_string(format!("/proc/{process}/stat")).unwrap();
-    // `utime` and `stime`, in ticks: 10 ms on every Linux that Debian ships.
-    stat.rsplit(") ").next().unwrap().split(' ').skip(11).take(2).map(|ticks| ticks.parse::<f64>().unwrap() / 100.0).sum()
-}
-
-/// A process's memory: `VmRSS`, or `VmHWM` for its peak.
-pub fn mebibytes(process: u32, field: &str) -> f64 {
-    let status = fs::read_to_string(format!("/proc/{process}/status")).unwrap();
-    let kibibytes = status.lines().find_map(|line| line.strip_prefix(field)?.strip_prefix(':')).unwrap();
-    kibibytes.trim().trim_end_matches(" kB").parse::<f64>().unwrap() / 1024.0
-}
-
-/// Prints the rows beside the medians in `benches/figures/NAME.json`, and writes them to `target/bench/NAME.json`: to keep them, copy that
-/// file there.
-pub fn report(name: &str, what: &str, rows: &[Row]) {
-    let file = |directory: &str| crate::fixture::repository().join(directory).join(format!("{name}.json"));
-    let before = fs::read(file("benches/figures")).map(|text| rows_of(&text)).unwrap_or_default();
-    let kept = |row: &Row| before.iter().find(|kept| kept.name == row.name).map(|kept| median(&kept.values));
-    let width = rows.iter().map(|row| row.name.len() + row.unit.len() + 2).max().unwrap_or(0);
-    println!("\n{what}");
-    println!("{:<width$} {:>10} {:>10} {:>10} {:>4} {:>10} {:>6}", "", "median", "least", "most", "n", "before", "ratio");
-    for row in rows {
-        let (middle, all) = (median(&row.values), sorted(&row.values));
-        let (least, most) = (all.first().unwrap_or(&f64::NAN), all.last().unwrap_or(&f64::NAN));
-        let label = format!("{}, {}", row.name, row.unit);
-        let (then, change) = kept(row).map_or(("-".into(), "-".into()), |then| (format!("{then:.2}"), format!("{:.2}", middle / then)));
-        println!("{label:<width$} {middle:>10.2} {least:>10.2} {most:>10.2} {:>4} {then:>10} {change:>6}", all.len());
-    }
-    let rows: Vec<Value> = rows.iter().map(|row| json!({"name": row.name, "unit": row.unit, "values": row.values})).collect();
-    let cores = std::thread::available_parallelism().unwrap().get();
-    let document = json!({"what": what, "cores": cores, "load at the end": load(), "rows": rows});
-    let path = file("target/bench");
-    fs::create_dir_all(path.parent().unwrap()).unwrap();
-    fs::write(&path, serde_json::to_string_pretty(&document).unwrap() + "\n").unwrap();
-    println!("written: {}", path.display());
+    assert!(output.status.success(), "{command:?}: {}", fixture::text(&output));
+    serde_json::from_slice::<Report>(&fs::read(figures).unwrap()).unwrap().rows
 }

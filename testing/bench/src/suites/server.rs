@@ -1,11 +1,4 @@
-//! One server on its own (`cargo bench --bench spine`): start and restart, the latency of a one-Pod Job, `piecework run`, idleness.
-//!
-//! In: the release binary built by `cargo bench`, busybox from Debian. Out: a report (`support`). Never: a verdict.
-#![allow(clippy::unwrap_used, clippy::disallowed_methods)]
-
-#[path = "../tests/fixture/mod.rs"]
-mod fixture;
-mod support;
+//! Measures one server: startup, restart, Job latency, `piecework run` and idle usage.
 
 use std::{
     fs,
@@ -15,7 +8,6 @@ use std::{
     time::{Duration, Instant},
 };
 
-use fixture::Server;
 use futures::{StreamExt, stream};
 use jiff::Timestamp;
 use k8s_openapi::api::{
@@ -23,7 +15,8 @@ use k8s_openapi::api::{
     core::v1::{ConfigMap, Pod},
 };
 use kube::{Api, api::LogParams};
-use support::Row;
+
+use crate::{fixture, report::Row, server::find_binary, usage};
 
 const STARTS: usize = 10;
 /// Rounds of latencies and idleness.
@@ -35,24 +28,21 @@ const IDLE_WINDOW: Duration = Duration::from_secs(60);
 /// In the store of a server that starts again.
 const OBJECTS: usize = 100_000;
 
-fn main() {
-    if !fixture::is_root() {
-        eprintln!("bench: containers need root");
-        std::process::exit(1);
-    }
+pub fn run() -> Vec<Row> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     let mut rows = vec![Row::new("server start to ready", "ms", server_starts())];
     // Servers that are idle do not disturb one that works, so their minutes overlap.
-    let servers = std::array::from_fn::<_, SERVERS, _>(|_| Server::start());
-    let processes = servers.each_ref().map(|server| server.pid().unsigned_abs());
+    let data_dirs = [(); SERVERS].map(|()| super::create_data_dir());
+    let servers = data_dirs.each_ref().map(|data_dir| super::start_server(data_dir.path(), &[]));
+    let processes = servers.each_ref().map(|server| server.pid());
     let mut load = Row::of_load();
     let before = processes.map(|process| thread::spawn(move || idle(process, "idle server, just started")));
     before.into_iter().flat_map(|waits| waits.join().unwrap()).for_each(|row| row.add_to(&mut rows));
     let mut after = Vec::new();
     for (server, process) in servers.iter().zip(processes) {
-        load.values.push(support::load());
-        let jobs = runtime.block_on(support::connect(server));
-        let to_complete = |name: &str| runtime.block_on(support::job(&jobs, support::manifest(name, 1, 1, "true"), async {}));
+        load.values.push(usage::load_average());
+        let jobs = runtime.block_on(super::connect(server));
+        let to_complete = |name: &str| runtime.block_on(super::job(&jobs, super::manifest(name, 1, 1, "true"), async {}));
         let to_output = |name: &str| runtime.block_on(to_first_output(&jobs, name));
         let times = [
             latencies("one-Pod `true` Job, create to Complete", to_complete),
@@ -68,7 +58,7 @@ fn main() {
     rows.push(Row::new("`piecework run` of a `true` Job, exec to exit", "ms", runs()));
     rows.push(Row::new(format!("restart with {OBJECTS} objects of 2 KiB, to ready"), "ms", runtime.block_on(restarts())));
     rows.push(load);
-    support::report("spine", "one server on its own", &rows);
+    rows
 }
 
 /// The median, and the 99th of a hundred. `seconds`: of one Job of that name.
@@ -88,18 +78,17 @@ async fn to_first_output(jobs: &Api<Job>, name: &str) -> f64 {
         let pod = pods.list_metadata(&Default::default()).await.unwrap().items.remove(0).metadata.name.unwrap();
         log = pods.logs(&pod, &LogParams { timestamps: true, ..LogParams::default() }).await.unwrap();
     };
-    support::job(jobs, support::manifest(name, 1, 1, "echo"), read).await;
+    super::job(jobs, super::manifest(name, 1, 1, "echo"), read).await;
     log.trim().parse::<Timestamp>().unwrap().duration_since(begun).as_secs_f64()
 }
 
 fn runs() -> Vec<f64> {
-    let directory = tempfile::tempdir().unwrap();
-    let (data, file) = (directory.path().join("data"), directory.path().join("true.yaml"));
-    fixture::import_busybox(&data);
-    fs::write(&file, support::manifest("one", 1, 1, "true").to_string()).unwrap();
+    let (binary, data_dir) = (find_binary().unwrap(), super::create_data_dir());
+    let file = data_dir.path().join("true.yaml");
+    fs::write(&file, super::manifest("one", 1, 1, "true").to_string()).unwrap();
     let run = |_| {
         let start = Instant::now();
-        let output = Command::new(fixture::PIECEWORK).args(["run", "--data-dir"]).args([&data, &file]).output().unwrap();
+        let output = Command::new(&binary).args(["run", "--data-dir"]).args([data_dir.path(), &file]).output().unwrap();
         assert!(output.status.success(), "{}", fixture::text(&output));
         start.elapsed().as_secs_f64() * 1000.0
     };
@@ -107,23 +96,24 @@ fn runs() -> Vec<f64> {
 }
 
 async fn restarts() -> Vec<f64> {
-    let mut server = Server::start();
-    let maps: Api<ConfigMap> = Api::default_namespaced(support::connect(&server).await.into_client());
+    let data_dir = super::create_data_dir();
+    let server = super::start_server(data_dir.path(), &[]);
+    let maps: Api<ConfigMap> = Api::default_namespaced(super::connect(&server).await.into_client());
     let create = async |number| {
         let mut map = ConfigMap { data: Some([("data".into(), "x".repeat(2048))].into()), ..ConfigMap::default() };
         map.metadata.name = Some(format!("object-{number}"));
         maps.create(&Default::default(), &map).await.unwrap();
     };
     stream::iter(0..OBJECTS).for_each_concurrent(64, &create).await;
-    server.stop();
-    (0..STARTS).map(|_| start_to_ready(&server.data)).collect()
+    drop(server);
+    (0..STARTS).map(|_| start_to_ready(data_dir.path())).collect()
 }
 
 fn start_to_ready(data: &Path) -> f64 {
     let start = Instant::now();
-    let mut server = Server::start_in(data, &[]);
+    let server = super::start_server(data, &[]);
     let time = start.elapsed().as_secs_f64() * 1000.0;
-    server.stop();
+    drop(server);
     time
 }
 
@@ -133,12 +123,13 @@ fn server_starts() -> Vec<f64> {
 }
 
 /// Resident memory and the share of one core that the server uses while nothing happens.
-fn idle(process: u32, name: &str) -> [Row; 2] {
-    let before = support::processor_seconds(process);
+fn idle(process: u32, name: &str) -> [Row; 3] {
+    let before = usage::cpu_seconds(process);
     thread::sleep(IDLE_WINDOW);
-    let cpu = (support::processor_seconds(process) - before) / IDLE_WINDOW.as_secs_f64() * 100.0;
+    let cpu = (usage::cpu_seconds(process) - before) / IDLE_WINDOW.as_secs_f64() * 100.0;
     [
-        Row::new(format!("{name}: resident"), "MiB", vec![support::mebibytes(process, "VmRSS")]),
+        Row::new(format!("{name}: RSS"), "MiB", vec![usage::memory_mib(process, "VmRSS")]),
+        Row::new(format!("{name}: anonymous memory"), "MiB", vec![usage::memory_mib(process, "RssAnon")]),
         Row::new(format!("{name}: processor"), "% of a core", vec![cpu]),
     ]
 }

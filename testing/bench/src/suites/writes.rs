@@ -1,18 +1,6 @@
-//! Durable writes per second (`cargo bench --bench writes`): Kubernetes objects of 2 KiB by 64 writers through the API server, into its
-//! store alone, and into etcd over gRPC: without TLS, which is what the goal is held against, and with it, as our API server always is.
+//! Compares durable writes through the API server, into the store alone, and into etcd.
 //!
-//! In: the release binary built by `cargo bench`, etcd from Debian. Out: a table on stdout, `target/bench/writes.json`. Never: a verdict; a
-//! write counted before it was acknowledged as durable. All write to the same disk, one after the other, round by round.
-#![allow(clippy::unwrap_used, clippy::disallowed_methods)]
-
-#[path = "../tests/fixture/etcd_certificates.rs"]
-mod etcd_certificates;
-#[path = "../tests/fixture/etcd.rs"]
-#[allow(dead_code)]
-mod etcd_fixture;
-#[path = "../tests/fixture/mod.rs"]
-mod fixture;
-mod support;
+//! All write to the same disk and alternate in every round.
 
 use std::{
     future::Future,
@@ -27,8 +15,9 @@ use std::{
 
 use http::uri::PathAndQuery;
 use piecework_store::{EmbeddedOptions, EmbeddedStore, Expect, Op, Store, Transaction};
-use support::Row;
 use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint, Identity};
+
+use crate::{etcd_certificates, etcd_fixture, report::Row, usage};
 
 const ROUNDS: usize = 5;
 const WRITES: usize = 20_000;
@@ -49,7 +38,7 @@ struct PutRequest {
 #[derive(Clone, PartialEq, prost::Message)]
 struct PutResponse {}
 
-fn main() {
+pub fn run() -> Vec<Row> {
     let runtime = tokio::runtime::Runtime::new().unwrap();
     let row = |name: &str| Row::new(name, "writes/s", Vec::new());
     let mut api_server = row("through our API server, over TLS");
@@ -58,19 +47,18 @@ fn main() {
     let mut etcd_with_tls = row("into etcd, over gRPC with TLS");
     let mut load = Row::of_load();
     for _ in 0..ROUNDS {
-        load.values.push(support::load());
+        load.values.push(usage::load_average());
         api_server.values.push(through_api_server());
         store.values.push(runtime.block_on(into_store()));
         etcd.values.push(runtime.block_on(into_etcd(false)));
         etcd_with_tls.values.push(runtime.block_on(into_etcd(true)));
     }
-    let what = format!("durable writes of {BYTES} bytes by {WRITERS} writers, {ROUNDS} rounds of {WRITES}, in turn");
     let rows =
         [api_server.times(&etcd), api_server.times(&etcd_with_tls), store.times(&etcd), api_server, store, etcd, etcd_with_tls, load];
-    support::report("writes", &what, &rows);
+    rows.into()
 }
 
-/// The object as the API server stores it. Put together as text, as by `piecework bench writes`: clients share the machine with what they
+/// The object as the API server stores it. Put together as text, as by `piecework-bench writes`: clients share the machine with what they
 /// measure.
 fn object(number: usize) -> Vec<u8> {
     const GIVEN: &str = r#""namespace":"default","uid":"00000000-0000-4000-8000-000000000000","creationTimestamp":"2026-01-01T00:00:00Z""#;
@@ -80,7 +68,7 @@ fn object(number: usize) -> Vec<u8> {
 
 fn through_api_server() -> f64 {
     let rows =
-        support::piecework_bench(&["writes", &format!("--writes={WRITES}"), &format!("--clients={WRITERS}"), &format!("--bytes={BYTES}")]);
+        super::piecework_bench(&["writes", &format!("--writes={WRITES}"), &format!("--clients={WRITERS}"), &format!("--bytes={BYTES}")]);
     rows.iter().find(|row| row.unit == "writes/s").unwrap().values[0]
 }
 

@@ -9,23 +9,23 @@ use anyhow::{Context, anyhow};
 use futures::{StreamExt, stream};
 use k8s_openapi::api::batch::v1::Job;
 use kube::{Api, api::PostParams};
+use piecework::{
+    client::kubeconfig::client_of,
+    control_plane::{ControlPlane, config::Plan, store::StorePlan},
+    data_dir::{
+        self,
+        ephemeral::{self, Ephemeral},
+    },
+    process::signals,
+};
 use piecework_images::{ImageStore, host};
 use serde_json::json;
 use tokio::{sync::watch, time::Instant};
 
-use super::{
-    ContainersOptions,
-    jobs::{wait_complete, wait_ready},
-    report::{Figure, quantile},
-};
+use super::jobs::{wait_complete, wait_ready};
 use crate::{
-    data_directory,
-    ephemeral::{self, Ephemeral},
-    house::House,
-    kubeconfig::client_of,
-    plan::Plan,
-    signals,
-    store::StorePlan,
+    cli::ContainersOptions,
+    report::{Figure, quantile},
 };
 
 /// Seconds after which a Job of one container counts as one that cannot start.
@@ -38,7 +38,7 @@ pub async fn run(
 ) -> anyhow::Result<Vec<Figure>> {
     // Also a terminal that is closed: containers would outlive this process.
     let mut interrupts = pin!(stream::select(stream::once(signals::raised(&mut interrupted)), signals::interrupts()?));
-    let data = data_directory::prepare(options.data_dir.clone())?;
+    let data = data_dir::prepare(options.data_dir.clone())?;
     let (images, host_image) = (data.join("images"), host::is_named(&options.image));
     let base = work_dir.unwrap_or(&data);
     ephemeral::collect_abandoned(base).await;
@@ -52,7 +52,7 @@ pub async fn run(
     }
     let ephemeral = Ephemeral::new(base)?;
     let plan = Plan::short_lived(ephemeral.path().to_owned(), StorePlan::Embedded, piecework_controllers::Options::default());
-    let mut house = House::start(Plan { images, agent: true, host_image, ..plan }).await?;
+    let mut house = ControlPlane::start(Plan { images, agent: true, host_image, ..plan }).await?;
     let kubeconfig = house.kubeconfig.clone();
     let figures = tokio::select! {
         biased;

@@ -12,13 +12,13 @@ use kube::{
 use piecework_store::HISTORY_AGE;
 use tokio::time::{Instant, sleep};
 
-use super::{
-    JobsOptions,
-    fleet::Fleet,
-    jobs,
-    report::{Figure, resident_mebibytes},
+use super::jobs;
+use crate::{
+    cli::JobsOptions,
+    cluster::Fleet,
+    report::Figure,
+    usage::{own_cpu_time, own_memory_mib},
 };
-use crate::idle_memory::processor_time;
 
 /// After so long without work a server counts as idle.
 const REST: Duration = Duration::from_secs(60);
@@ -49,7 +49,7 @@ pub async fn run(fleet: &Fleet, options: &JobsOptions) -> anyhow::Result<Vec<Fig
         let after = Idle::after(pause).await;
         figures.extend(after.figures(&what, when));
         for (idle, then) in [(&before, "before them"), (&settled, "before them, three minutes old")] {
-            figures.push(Figure::new(format!("{what}: memory {when} / {then}"), after.memory / idle.memory, "x"));
+            figures.push(Figure::new(format!("{what}: RSS {when} / {then}"), after.memory / idle.memory, "x"));
             figures.push(Figure::new(format!("{what}: processor {when} / {then}"), after.processor / idle.processor, "x"));
         }
         figures.extend(fleet.store_mebibytes().map(|size| Figure::new(format!("{what}: the store's file {when}"), size, "MiB")));
@@ -64,24 +64,21 @@ struct Idle {
     /// MiB.
     memory: f64,
     /// The kernel maps more of the program's code on one day than on another.
-    memory_without_code: f64,
+    anonymous_memory: f64,
 }
 
 impl Idle {
     async fn after(pause: Duration) -> Self {
-        let used = || processor_time().unwrap_or_default();
-        let before = used();
+        let before = own_cpu_time();
         sleep(pause).await;
-        let processor = used().saturating_sub(before).div_duration_f64(pause) * 100.0;
-        // This thread was the clients', and is none of those that do this by themselves.
-        crate::allocator::collect();
-        Idle { processor, memory: resident_mebibytes("VmRSS"), memory_without_code: resident_mebibytes("RssAnon") }
+        let processor = own_cpu_time().saturating_sub(before).div_duration_f64(pause) * 100.0;
+        Idle { processor, memory: own_memory_mib("VmRSS"), anonymous_memory: own_memory_mib("RssAnon") }
     }
 
     fn figures(&self, what: &str, when: &str) -> [Figure; 3] {
         [
-            Figure::new(format!("{what}: memory {when}"), self.memory, "MiB"),
-            Figure::new(format!("{what}: memory without code {when}"), self.memory_without_code, "MiB"),
+            Figure::new(format!("{what}: RSS {when}"), self.memory, "MiB"),
+            Figure::new(format!("{what}: anonymous memory {when}"), self.anonymous_memory, "MiB"),
             Figure::new(format!("{what}: processor, up to the figures {when}"), self.processor, "% of a core"),
         ]
     }

@@ -20,12 +20,12 @@ use kube::{
 use serde_json::json;
 use tokio::{task::JoinSet, time::Instant};
 
-use super::{
-    JobOptions, JobsOptions,
-    fleet::{Fleet, IMAGE},
-    report::{Figure, resident_mebibytes},
+use crate::{
+    cli::{JobOptions, JobsOptions},
+    cluster::{Fleet, IMAGE},
+    report::Figure,
+    usage::{own_cpu_time, own_memory_mib},
 };
-use crate::idle_memory::processor_time;
 
 /// What the names of the many Jobs begin with.
 const ONE_OF_MANY: &str = "many-";
@@ -129,14 +129,14 @@ pub async fn one(fleet: &Fleet, options: &JobOptions) -> anyhow::Result<Vec<Figu
     let mut look = |job: &Job| {
         largest_status = largest_status.max(serde_json::to_vec(&job.status).map_or(0, |text| text.len()));
         if job.status.as_ref().and_then(|status| status.succeeded) >= Some(options.completions / 2) {
-            peak_halfway.get_or_insert_with(|| resident_mebibytes("VmHWM"));
+            peak_halfway.get_or_insert_with(|| own_memory_mib("VmHWM"));
         }
         is_complete(job)
     };
-    let (begun, used_before) = (Instant::now(), processor_time().unwrap_or_default());
+    let (begun, used_before) = (Instant::now(), own_cpu_time());
     let created = jobs.create(&PostParams::default(), &job).await?;
     follow_one(&jobs, created, &mut look).await?;
-    let (time, used) = (begun.elapsed(), processor_time().unwrap_or_default().saturating_sub(used_before));
+    let (time, used) = (begun.elapsed(), own_cpu_time().saturating_sub(used_before));
     let status = jobs.get_status("one").await?.status.unwrap_or_default();
     if status.succeeded != Some(options.completions) {
         bail!("counted {:?} of {}", status.succeeded, options.completions);
@@ -152,8 +152,9 @@ pub async fn one(fleet: &Fleet, options: &JobOptions) -> anyhow::Result<Vec<Figu
     if fleet.is_in_this_process() {
         figures.extend([
             Figure::new(format!("{what}: processor time for each Pod"), 1000.0 / rate(f64::from(options.completions), used), "ms"),
-            Figure::new(format!("{what}: peak memory of the first half"), peak_halfway.unwrap_or_default(), "MiB"),
-            Figure::new(format!("{what}: peak memory, server and simulated nodes"), resident_mebibytes("VmHWM"), "MiB"),
+            Figure::new(format!("{what}: peak RSS of the first half"), peak_halfway.unwrap_or_default(), "MiB"),
+            Figure::new(format!("{what}: peak RSS, server and simulated nodes"), own_memory_mib("VmHWM"), "MiB"),
+            Figure::new(format!("{what}: anonymous memory at the end"), own_memory_mib("RssAnon"), "MiB"),
         ]);
     }
     Ok(figures)
@@ -190,7 +191,8 @@ pub async fn many(fleet: &Fleet, options: &JobsOptions) -> anyhow::Result<Vec<Fi
         Figure::new(format!("{what}: rate"), rate(f64::from(options.jobs), time), "Jobs/s"),
     ];
     if fleet.is_in_this_process() {
-        figures.push(Figure::new(format!("{what}: peak memory, server and simulated nodes"), resident_mebibytes("VmHWM"), "MiB"));
+        figures.push(Figure::new(format!("{what}: peak RSS, server and simulated nodes"), own_memory_mib("VmHWM"), "MiB"));
+        figures.push(Figure::new(format!("{what}: anonymous memory at the end"), own_memory_mib("RssAnon"), "MiB"));
     }
     Ok(figures)
 }

@@ -29,11 +29,12 @@ use serde::{Serialize, de::DeserializeOwned};
 use tokio::{task::JoinSet, time::Instant};
 use tower::ServiceBuilder;
 
-use super::{
-    OverloadOptions,
-    fleet::Fleet,
-    jobs::{job, wait_complete},
-    report::{Figure, quantile, resident_mebibytes},
+use super::jobs::{job, wait_complete};
+use crate::{
+    cli::OverloadOptions,
+    cluster::Fleet,
+    report::{Figure, quantile},
+    usage::own_memory_mib,
 };
 
 /// Of what the clients create; somebody else works in another one.
@@ -98,7 +99,7 @@ impl Answers {
 pub async fn run(fleet: &Fleet, options: &OverloadOptions) -> anyhow::Result<Vec<Figure>> {
     let own = client_of(fleet, "somebody-else", options.http2).await?;
     prepare(own.clone(), options.flood).await?;
-    let before = resident_mebibytes("VmRSS");
+    let before = own_memory_mib("VmRSS");
     let end = Instant::now() + Duration::from_secs(options.seconds.into());
     let mut flood = JoinSet::new();
     for number in 0..options.clients {
@@ -127,7 +128,8 @@ pub async fn run(fleet: &Fleet, options: &OverloadOptions) -> anyhow::Result<Vec
         let answers = task.context("a client")??;
         (done, put_off) = (done + answers.done, put_off + answers.put_off);
     }
-    let peak = resident_mebibytes("VmHWM");
+    let peak = own_memory_mib("VmHWM");
+    let anonymous = own_memory_mib("RssAnon");
     let (there, asked) = match options.flood {
         Flood::ConfigMaps => (created(Api::<ConfigMap>::namespaced(own, NAMESPACE)).await?, "new ConfigMaps"),
         Flood::Jobs => (created(Api::<Job>::namespaced(own, NAMESPACE)).await?, "new Jobs"),
@@ -150,7 +152,8 @@ pub async fn run(fleet: &Fleet, options: &OverloadOptions) -> anyhow::Result<Vec
         Figure::new(format!("{what}: somebody else's read, 99th of a hundred"), quantile(&mut looked, 0.99), "ms"),
         Figure::new(format!("{what}: somebody else's Job, median"), quantile(&mut worked, 0.5), "ms"),
         Figure::new(format!("{what}: oldest heartbeat of a node (one is due every 10 s)"), silence?, "s"),
-        Figure::new(format!("{what}: memory more than before, at its peak"), peak - before, "MiB"),
+        Figure::new(format!("{what}: peak RSS growth"), peak - before, "MiB"),
+        Figure::new(format!("{what}: anonymous memory at the end"), anonymous, "MiB"),
     ])
 }
 

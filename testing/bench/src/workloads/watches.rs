@@ -19,7 +19,11 @@ use tokio::{
     time::{Instant, MissedTickBehavior, timeout},
 };
 
-use super::{WatchesOptions, report::Figure, server::Server};
+use crate::{
+    cli::WatchesOptions,
+    report::Figure,
+    server::{Server, find_binary},
+};
 
 /// Clients that change Pods.
 const WRITERS: u32 = 8;
@@ -34,13 +38,18 @@ pub async fn run(options: &WatchesOptions, work_dir: Option<&Path>) -> anyhow::R
     // A connection is a file, here and in the server, which inherits the limit.
     let (_, most) = nix::sys::resource::getrlimit(nix::sys::resource::Resource::RLIMIT_NOFILE)?;
     nix::sys::resource::setrlimit(nix::sys::resource::Resource::RLIMIT_NOFILE, most, most)?;
-    let server = Server::start(options.program.as_deref(), work_dir)?;
+    let binary = options.program.clone().map_or_else(find_binary, Ok)?;
+    let work_dir = work_dir.map_or_else(std::env::temp_dir, Path::to_owned);
+    let directory = tempfile::TempDir::with_prefix_in("piecework-bench-", work_dir).context("failed to create the work directory")?;
+    // Without controllers and an agent, every write comes from this workload.
+    let server = Server::start(&binary, &directory.path().join("state"), &["--no-agent", "--no-controllers"])?;
     let pods: Api<Pod> = Api::default_namespaced(server.client().await?);
     for number in 0..options.pods {
         pods.create(&PostParams::default(), &pod(&format!("pod-{number}"))?).await?;
     }
     let begin = pods.list(&ListParams::default().limit(1)).await?.metadata.resource_version.context("a list without a version")?;
-    let without = server.mebibytes("VmRSS");
+    let without = server.memory_mib("VmRSS");
+    let anonymous_before = server.memory_mib("RssAnon");
     let connected = Arc::new(Barrier::new(options.watches + 1));
     let mut watches = JoinSet::new();
     for number in 0..options.watches {
@@ -50,7 +59,8 @@ pub async fn run(options: &WatchesOptions, work_dir: Option<&Path>) -> anyhow::R
         watches.spawn(watch(server.client().await?, begin.clone(), connected.clone()));
     }
     timeout(SILENCE * 2, connected.wait()).await.context("not all watches were answered")?;
-    let idle = server.mebibytes("VmRSS");
+    let anonymous_growth = server.memory_mib("RssAnon") - anonymous_before;
+    let idle = server.memory_mib("VmRSS");
 
     let began = Instant::now();
     let mut writers = JoinSet::new();
@@ -85,8 +95,9 @@ pub async fn run(options: &WatchesOptions, work_dir: Option<&Path>) -> anyhow::R
             "events/s",
         ),
         Figure::new(format!("{what}: the last event, from acknowledged to seen by all"), lag.as_secs_f64() * 1000.0, "ms"),
-        Figure::new(format!("{what}: the server's memory per idle watch"), per_watch(idle - without), "KiB"),
-        Figure::new(format!("{what}: the server's memory per watch at its peak"), per_watch(server.mebibytes("VmHWM") - without), "KiB"),
+        Figure::new(format!("{what}: server RSS per idle watch"), per_watch(idle - without), "KiB"),
+        Figure::new(format!("{what}: server anonymous memory per idle watch"), per_watch(anonymous_growth), "KiB"),
+        Figure::new(format!("{what}: server RSS per watch at its peak"), per_watch(server.memory_mib("VmHWM") - without), "KiB"),
     ])
 }
 

@@ -14,9 +14,9 @@ use hyper_util::{
 use kube::client::ConfigExt;
 use tokio::{task::JoinSet, time::Instant};
 
-use super::{
-    WritesOptions,
-    fleet::Fleet,
+use crate::{
+    cli::WritesOptions,
+    cluster::Fleet,
     report::{Figure, quantile},
 };
 

@@ -1,0 +1,58 @@
+//! `piecework-bench`: benchmarks for the control plane and the container runtime.
+//!
+//! Each of the [`workloads`] is one subcommand that measures one kind of load. The [`suites`]
+//! repeat workloads at fixed sizes and compare them with other systems. Both only report
+//! measurements; there are no pass or fail thresholds.
+
+mod cli;
+mod cluster;
+mod fixture;
+mod report;
+mod server;
+mod suites;
+mod usage;
+mod workloads;
+
+// The end-to-end tests start the same etcd and upstream control plane.
+#[path = "../../../tests/fixture/etcd_certificates.rs"]
+#[allow(dead_code, clippy::unwrap_used)]
+mod etcd_certificates;
+#[path = "../../../tests/fixture/etcd.rs"]
+#[allow(dead_code, clippy::unwrap_used)]
+mod etcd_fixture;
+#[path = "../../../tests/fixture/kubernetes.rs"]
+#[allow(dead_code, clippy::unwrap_used)]
+mod kubernetes;
+
+use std::process::ExitCode;
+
+use clap::Parser;
+use piecework::process::{self, Process};
+
+use crate::cli::{Arguments, Command, Workload};
+
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
+fn main() -> ExitCode {
+    let Arguments { verbose, options, command } = match process::bootstrap() {
+        Some(code) => return code,
+        None => Arguments::parse(),
+    };
+    process::reset_umask();
+    let mut process = Process::new("piecework-bench", verbose);
+    match command {
+        Command::Suite { name } => match suites::run(name, &options) {
+            Ok(()) => ExitCode::SUCCESS,
+            Err(error) => process.report_error(&error),
+        },
+        Command::Workload(mut workload) => {
+            if let Workload::Containers(containers) = &mut *workload
+                && let Err(error) = process.enter_rootless(&mut containers.data_dir)
+            {
+                return process.report_error(&error);
+            }
+            process.run(async { workloads::run(&workload, &options).await.map(|()| ExitCode::SUCCESS) })
+        }
+    }
+}
