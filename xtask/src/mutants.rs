@@ -44,11 +44,11 @@ const RULES: [Rule; 26] = [
     rule("4.11 a suspension gives no tries back", "job/creation.rs", ".or_else(|| before.get(index).copied())", ""),
     rule("8 owners in a circle do not wait for each other", "gc.rs", "dependents.iter().all(stays)", "!dependents.is_empty()"),
     rule("4.11 suspension clears startTime", "job/suspend.rs", "status.start_time = None;", ""),
-    rule("4.8.2 a work queue starts none after a success", "job/manage.rs", "None if succeeded > 0 =>", "None if succeeded > 1 =>"),
+    rule("4.8.2 a work queue starts none after a success", "job/scaling.rs", "None if succeeded > 0 =>", "None if succeeded > 1 =>"),
     rule("4.6.5 no deadline while suspended", "job/outcome.rs", ".filter(|_| !suspend::suspended(spec))?", "?"),
     rule(
         "4.9.5 terminating Pods hold their places",
-        "job/manage.rs",
+        "job/scaling.rs",
         "{ situation.terminating } else",
         "{ &situation.terminating[..0] } else",
     ),
@@ -61,12 +61,12 @@ const RULES: [Rule; 26] = [
     rule("7.3 Forbid", "cron/mod.rs", "== Some(\"Forbid\") && active()", "== Some(\"Forbidden\") && active()"),
     rule("7.4 one run for many missed", "cron/missed.rs", "planned: times.latest(first, now).unwrap_or(second)", "planned: second"),
     rule("7.4 no run before an edit", "cron/mod.rs", "last.max(edit::changed_at(cron_job))", "last.or(edit::changed_at(cron_job))"),
-    rule("7.2 hourly schedules ignore clock changes", "cron/planned.rs", " if fields.has_fixed_hours()", ""),
+    rule("7.2 hourly schedules ignore clock changes", "cron/schedule.rs", " if fields.has_fixed_hours()", ""),
     rule("4.7.1 only ignored disruptions skip the back-off", "job/failure_policy.rs", "disrupted && verdict", "disrupted || verdict"),
     rule("4.7.4 disruptions do not lengthen the delay", "job/per_index.rs", "saturating_sub(self.disr", "saturating_add(self.disr"),
     rule("6 a Job is visible for two seconds", "ttl.rs", "from_secs(3)", "from_secs(2)"),
     rule("6 TTL", "ttl.rs", "if expiry > now {", "if expiry >= now {"),
-    rule("9.7 the protection against mass failure", "node.rs", "outage: lost == seen.len()", "outage: false"),
+    rule("9.7 the protection against mass failure", "node/mod.rs", "outage: lost == seen.len()", "outage: false"),
 ];
 
 const SOURCES: &str = "crates/reconcile/src";

@@ -1,45 +1,70 @@
-//! The objects of the Kubernetes API as values: kinds, schema, decoding, defaults, validation, patches, selectors, tables.
+//! Kubernetes API semantics as pure functions: decoding, defaulting, validation and patching.
 //!
-//! In: bytes or `piecework_json::Value` objects, and the current time as an argument. Out: values, warnings, `Status` errors.
-//! Never: I/O, a clock, randomness, logging, a network or file-system type. An object is a `piecework_json::Value` whose shape was
-//! checked against the schema when it was decoded; typed views (`k8s_openapi`) are deserialised from it where rules need them.
+//! An object is a [`piecework_json::Value`] that was checked against the schema when it was decoded.
+//! The crate performs no I/O; callers pass in the current time and any related objects.
+//!
+//! | Area | Modules |
+//! |---|---|
+//! | Registry, one row per kind | [`kinds`] |
+//! | Schema and wire formats | [`schema`], [`openapi`], [`decode`], [`protobuf`], [`status`] |
+//! | Writes | [`defaults`], [`strategy`], [`validation`], [`supported`], [`admission`] |
+//! | Patches and server-side apply | [`patch`], [`managed_fields`] |
+//! | Reads | [`selector`], [`table`] |
+//! | Value formats | [`quantity`], [`duration`], [`names`], [`cron`], [`certificates`] |
+//! | Placement | [`affinity`], [`toleration`], [`host_port`], [`volume_binding`] |
+//!
+//! # Examples
+//!
+//! Prepare and validate a new Job, as the API server does:
+//!
+//! ```
+//! use piecework_api::{defaults, kinds, strategy, validation};
+//! use piecework_json::json;
+//!
+//! let kind = kinds::by_kind("batch/v1", "Job").unwrap();
+//! let mut job = json!({
+//!     "metadata": {"name": "pi", "namespace": "default", "uid": "1"},
+//!     "spec": {"template": {"spec": {
+//!         "restartPolicy": "Never",
+//!         "containers": [{"name": "pi", "image": "perl"}]
+//!     }}}
+//! });
+//! defaults::apply(kind, &mut job);
+//! strategy::prepare_create(kind, &mut job, jiff::Timestamp::UNIX_EPOCH);
+//!
+//! assert!(validation::create(kind, &job).is_empty());
+//! assert_eq!(job["spec"]["backoffLimit"].as_i64(), Some(6));
+//! ```
 
 pub mod admission;
-pub mod affinity;
 pub mod backoff_curve;
-pub mod bootstrap_token;
 pub mod certificates;
-pub mod cluster_ip;
+mod cluster;
 pub mod cron;
 pub mod decode;
 pub mod defaults;
-pub mod duration;
 pub mod events;
-pub mod host_port;
+mod kind;
 pub mod kinds;
 pub mod label_selector;
 pub mod managed_fields;
 pub mod meta;
-pub mod names;
-pub mod node_labels;
-pub mod node_lease;
-pub mod node_port;
 pub mod openapi;
 pub mod patch;
 pub mod pod;
+mod primitives;
 pub mod protobuf;
-pub mod quality_of_service;
-pub mod quantity;
-pub mod rbac;
+mod scheduling;
 pub mod schema;
 pub mod selector;
+mod service;
 pub mod status;
 pub mod strategy;
 pub mod supported;
 pub mod table;
-pub mod text;
-pub mod time;
-pub mod toleration;
 pub mod validation;
-pub mod version;
-pub mod volume_binding;
+
+pub use cluster::{bootstrap_token, node_labels, node_lease, rbac, version};
+pub use primitives::{duration, names, quantity, text, time};
+pub use scheduling::{affinity, host_port, quality_of_service, toleration, volume_binding};
+pub use service::{cluster_ip, node_port};

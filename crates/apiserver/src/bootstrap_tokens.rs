@@ -22,7 +22,7 @@ pub(crate) async fn authenticate(state: &State, shown: &Token) -> Outcome<Result
     }
     let known = match BootstrapToken::of_secret(&secret.object) {
         Ok(known) => known,
-        Err(why) => return Ok(Err(why)),
+        Err(why) => return Ok(Err(why.to_string())),
     };
     if !known.token.is(shown) {
         return Ok(Err("its secret part is another".into()));

@@ -2,7 +2,7 @@
 //!
 //! In: nothing. Out: constants. Never: a value that a test depends on for its speed.
 
-use piecework_reconcile::{job::known::BACKOFF_CAP, node};
+use piecework_reconcile::{job::memory::BACKOFF_CAP, node};
 use std::time::Duration;
 
 /// Default cap of the back-off between retries of a Job's Pods (seed: six minutes).

@@ -10,7 +10,9 @@ use k8s_openapi::api::{
     core::v1::Node,
 };
 use piecework_api::{
-    certificates::{API_CLIENT, LEGACY, NODE_CLIENT, NODE_SERVING, NODE_USER_PREFIX, Names, Request, not_node_client, not_node_serving},
+    certificates::{
+        API_CLIENT, LEGACY, NODE_CLIENT, NODE_SERVING, NODE_USER_PREFIX, Names, Request, RequestError, not_node_client, not_node_serving,
+    },
     cluster_ip,
 };
 use std::{net::IpAddr, sync::Arc};
@@ -53,7 +55,7 @@ fn issued(request: &CertificateSigningRequest) -> bool {
     request.status.as_ref().and_then(|status| status.certificate.as_ref()).is_some_and(|certificate| !certificate.0.is_empty())
 }
 
-fn parsed(request: &CertificateSigningRequest) -> Result<Request, String> {
+fn parsed(request: &CertificateSigningRequest) -> Result<Request, RequestError> {
     Request::parse(&String::from_utf8_lossy(&request.spec.request.0))
 }
 
@@ -136,7 +138,7 @@ pub fn sign(request: &CertificateSigningRequest) -> Signature {
     let refused = |message: String| Signature::Fail { reason: "SignerValidationFailure", message };
     let parsed = match parsed(request) {
         Ok(parsed) => parsed,
-        Err(why) => return refused(why),
+        Err(error) => return refused(error.to_string()),
     };
     let wrong = match signer {
         NODE_CLIENT => not_node_client(&parsed.names, &usages),

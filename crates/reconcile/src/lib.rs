@@ -1,7 +1,40 @@
-//! Decisions of the controllers as values: `(snapshot, what is only in memory, now) -> Plan`.
+//! Controller logic as pure functions from cached objects and the current time to a plan.
 //!
-//! In: objects as the caches show them, and the time as an argument. Out: plans that somebody else applies through the API.
-//! Never: a clock, randomness, I/O, logging, a `Result`, unordered iteration.
+//! The `piecework-controllers` crate applies the plans through the API. This crate uses no I/O,
+//! clock, randomness or unordered iteration, so equal inputs always produce equal plans.
+//!
+//! | Area | Modules |
+//! |---|---|
+//! | Workloads | [`job`], [`cron`], [`ttl`], [`disruption`] |
+//! | Garbage collection | [`gc`], [`podgc`], [`namespace`], [`ownership`] |
+//! | Nodes, Services and storage | [`node`], [`endpoints`], [`volumes`] |
+//! | Credentials and RBAC | [`certificates`], [`bootstrap_tokens`], [`aggregation`] |
+//!
+//! # Examples
+//!
+//! A new Job gets as many Pods as its parallelism allows:
+//!
+//! ```
+//! use piecework_reconcile::job::{Known, Stage, reconcile};
+//!
+//! let job = serde_json::from_value(serde_json::json!({
+//!     "metadata": {"name": "pi", "namespace": "default", "uid": "1"},
+//!     "spec": {
+//!         "parallelism": 2,
+//!         "completions": 5,
+//!         "selector": {"matchLabels": {"app": "pi"}},
+//!         "template": {
+//!             "metadata": {"labels": {"app": "pi"}},
+//!             "spec": {"restartPolicy": "Never", "containers": [{"name": "pi"}]}
+//!         }
+//!     }
+//! }))?;
+//! let plan = reconcile(&job, &[], &Known::default(), jiff::Timestamp::UNIX_EPOCH);
+//!
+//! let creates_two = |stage: &Stage| matches!(stage, Stage::CreatePods(pods) if pods.len() == 2);
+//! assert!(plan.stages.iter().any(creates_two));
+//! # Ok::<(), serde_json::Error>(())
+//! ```
 
 pub mod aggregation;
 pub mod bootstrap_tokens;

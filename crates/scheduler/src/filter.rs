@@ -3,8 +3,9 @@
 //! In: a Pod, its demand, a node with the room that is left. Out: reasons in upstream's words; none means it fits. Never: a preference.
 
 use crate::{
-    demand::{self, Amounts, Demand},
-    pod_affinity, preemption, taint,
+    pod_affinity, preemption,
+    requests::{self, Amounts, Demand},
+    taint,
 };
 use k8s_openapi::api::core::v1::{Node, Pod, Taint};
 use piecework_api::{affinity, host_port::HostPort, quantity::Quantity};
@@ -38,7 +39,7 @@ pub fn name(node: &Node) -> &str {
 
 impl<'a> Room<'a> {
     pub fn of(node: &'a Node) -> Self {
-        let allocatable = demand::amounts(node.status.as_ref().and_then(|status| status.allocatable.as_ref()));
+        let allocatable = requests::amounts(node.status.as_ref().and_then(|status| status.allocatable.as_ref()));
         Room {
             node,
             taints: taint::of(node),
@@ -80,9 +81,9 @@ impl<'a> Room<'a> {
 
     /// Less room for all others, whether the Pod is here or waits for somebody to leave.
     pub fn take(&mut self, demand: &Demand) {
-        demand::add(&mut self.used, &demand.requests);
+        requests::add(&mut self.used, &demand.requests);
         for resource in ["cpu", "memory"] {
-            demand::add_one(&mut self.assumed, resource, demand.assumed(resource));
+            requests::add_one(&mut self.assumed, resource, demand.assumed(resource));
         }
         self.ports.extend(demand.ports.iter().cloned());
         self.pods += 1;
@@ -92,10 +93,10 @@ impl<'a> Room<'a> {
     pub fn give_back(&mut self, demand: &Demand) {
         let less = |amount: Quantity| Quantity { nano: -amount.nano };
         for (resource, amount) in &demand.requests {
-            demand::add_one(&mut self.used, resource, less(*amount));
+            requests::add_one(&mut self.used, resource, less(*amount));
         }
         for resource in ["cpu", "memory"] {
-            demand::add_one(&mut self.assumed, resource, less(demand.assumed(resource)));
+            requests::add_one(&mut self.assumed, resource, less(demand.assumed(resource)));
         }
         for port in &demand.ports {
             if let Some(place) = self.ports.iter().position(|taken| taken == port) {

@@ -1,24 +1,54 @@
-//! Which node runs which Pod (spec/jobs.md 11): filters, then the least allocated node, ties by name; and who must leave for a Pod of
-//! higher priority.
+//! Assigns pending Pods to nodes (spec/jobs.md 11).
 //!
-//! In: all nodes, the Pods placed on them, the Pods that wait, the labels of namespaces, storage, disruption budgets. Out: one decision per
-//! waiting Pod, in the order of the queue. Never: a clock, randomness, I/O. A constraint that is not built makes a Pod unschedulable with a
-//! message that names the field; it is never ignored.
+//! [`schedule`] is a pure function of a cluster snapshot. It filters the nodes, picks the one with
+//! the best score, breaks ties by name, and considers preemption if no node fits. An unsupported
+//! constraint makes the Pod unschedulable with a message that names the field.
+//!
+//! | Step | Modules |
+//! |---|---|
+//! | Tracking and ordering Pods | [`pods`], [`queue`], [`requests`] |
+//! | Filtering | [`filter`], [`taint`], [`pod_affinity`], [`spread`], [`claims`] |
+//! | Scoring | [`score`] |
+//! | Preemption | [`preemption`] |
+//!
+//! # Examples
+//!
+//! ```
+//! use piecework_scheduler::{Decision, claims::Claims, schedule};
+//! use serde_json::{from_value, json};
+//! use std::sync::Arc;
+//!
+//! let node = Arc::new(from_value(json!({
+//!     "metadata": {"name": "worker"},
+//!     "spec": {},
+//!     "status": {
+//!         "conditions": [{"type": "Ready", "status": "True"}],
+//!         "allocatable": {"cpu": "2", "memory": "4Gi", "pods": "10"}
+//!     }
+//! }))?);
+//! let pod = Arc::new(from_value(json!({
+//!     "metadata": {"name": "pi", "namespace": "default"},
+//!     "spec": {"containers": [{"name": "pi"}]}
+//! }))?);
+//!
+//! let decisions = schedule(&[node], &[], &[pod], &[], &Claims::default(), &[]);
+//! assert!(matches!(&decisions[..], [Decision::Bind { node, .. }] if node == "worker"));
+//! # Ok::<(), serde_json::Error>(())
+//! ```
 
 mod blockers;
 pub mod claims;
-pub mod demand;
 pub mod filter;
 pub mod pod_affinity;
 pub mod pods;
 pub mod preemption;
 pub mod queue;
+pub mod requests;
 pub mod score;
 pub mod spread;
 pub mod taint;
 
 use claims::{Choice, Claims, Readiness};
-use demand::Demand;
 use filter::{Refusal, Room};
 use k8s_openapi::api::{
     core::v1::{Node, Pod},
@@ -27,6 +57,7 @@ use k8s_openapi::api::{
 use piecework_api::pod::{has_ended, node};
 use pod_affinity::{Namespaces, Neighbours};
 use pods::Placed;
+use requests::Demand;
 use spread::Spread;
 use std::{
     cell::LazyCell,

@@ -3,7 +3,7 @@
 //! In: each Pod as it changes. Out: what looking at all Pods anew would give, without the work. Never: a Pod that has ended; an old
 //! version.
 
-use crate::{demand::Demand, queue::Queue, waits};
+use crate::{queue::Queue, requests::Demand, waits};
 use k8s_openapi::api::core::v1::Pod;
 use piecework_api::pod::{has_ended, node as node_of};
 use std::{collections::BTreeMap, sync::Arc};

@@ -5,9 +5,9 @@
 
 use crate::{
     Reasons,
-    demand::Demand,
     filter::{self, Room},
     pod_affinity::{self, Namespaces},
+    requests::Demand,
 };
 use k8s_openapi::{
     api::{core::v1::Pod, policy::v1::PodDisruptionBudget},

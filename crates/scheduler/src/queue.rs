@@ -5,7 +5,7 @@
 //!
 //! Thousands may wait for what no node has. When one of a line fits nowhere, neither do those behind it, so the next line has its turn.
 
-use crate::{Decision, claims, demand::Demand, preemption};
+use crate::{Decision, claims, preemption, requests::Demand};
 use k8s_openapi::{api::core::v1::Pod, apimachinery::pkg::apis::meta::v1::Time};
 use std::{
     cmp::Reverse,

@@ -2,7 +2,7 @@
 //!
 //! In: a Pod, a node with its room. Out: an order. Never: a refusal.
 
-use crate::{demand::Demand, filter::Room, pod_affinity::Neighbours, spread::Spread, taint};
+use crate::{filter::Room, pod_affinity::Neighbours, requests::Demand, spread::Spread, taint};
 use k8s_openapi::api::core::v1::Pod;
 use piecework_api::affinity;
 use std::cmp::Reverse;

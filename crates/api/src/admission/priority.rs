@@ -21,32 +21,46 @@ pub const SYSTEM_CLASSES: [(&str, i64, &str); 2] = [
 ];
 const DEFAULT_POLICY: &str = "PreemptLowerPriority";
 
+/// The reason priority admission rejects a Pod.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum PriorityError {
+    /// `spec.priorityClassName` names no existing class.
+    #[error("no PriorityClass with name {0} was found")]
+    ClassNotFound(String),
+    /// `spec.priority` differs from the class's value.
+    #[error(
+        "the integer value of priority ({given}) must not be provided in pod spec; priority admission controller computed {priority} from the \
+             given PriorityClass name"
+    )]
+    PriorityMismatch { given: i64, priority: i64 },
+    /// `spec.preemptionPolicy` differs from the class's policy.
+    #[error(
+        "the string value of PreemptionPolicy ({given}) must not be provided in pod spec; priority admission controller computed {policy} from \
+             the given PriorityClass name"
+    )]
+    PolicyMismatch { given: String, policy: String },
+}
+
 /// Sets what the Pod's class says, or the default class, or 0.
 ///
 /// # Errors
-/// The end of the message of a 403.
-pub fn complete(classes: &[&Value], pod: &mut Value) -> Result<(), String> {
+/// Fails if the named class does not exist or the Pod contradicts it.
+pub fn complete(classes: &[&Value], pod: &mut Value) -> Result<(), PriorityError> {
     let Some(spec) = pod.get_mut("spec").filter(|spec| spec.is_object()) else { return Ok(()) };
     let named = spec["priorityClassName"].as_str().unwrap_or_default().to_owned();
     let class = if named.is_empty() {
         classes.iter().filter(|class| class["globalDefault"] == true).min_by_key(|class| (value(class), meta::name(class)))
     } else {
         let found = classes.iter().find(|class| meta::name(class) == named);
-        Some(found.ok_or_else(|| format!("no PriorityClass with name {named} was found"))?)
+        Some(found.ok_or(PriorityError::ClassNotFound(named))?)
     };
     let priority = class.map_or(0, |class| value(class));
     let policy = class.and_then(|class| class["preemptionPolicy"].as_str()).unwrap_or(DEFAULT_POLICY);
     if let Some(given) = spec["priority"].as_i64().filter(|given| *given != priority) {
-        return Err(format!(
-            "the integer value of priority ({given}) must not be provided in pod spec; priority admission controller computed {priority} from the \
-             given PriorityClass name"
-        ));
+        return Err(PriorityError::PriorityMismatch { given, priority });
     }
     if let Some(given) = spec["preemptionPolicy"].as_str().filter(|given| !given.is_empty() && *given != policy) {
-        return Err(format!(
-            "the string value of PreemptionPolicy ({given}) must not be provided in pod spec; priority admission controller computed {policy} from \
-             the given PriorityClass name"
-        ));
+        return Err(PriorityError::PolicyMismatch { given: given.to_owned(), policy: policy.to_owned() });
     }
     if let Some(class) = class {
         spec["priorityClassName"] = json!(meta::name(class));
@@ -92,7 +106,7 @@ mod tests {
                         (&name, &json!(priority), &json!(policy))
                     );
                 }
-                (Err(why), Err(expected)) => assert!(why.starts_with(expected), "{why}"),
+                (Err(why), Err(expected)) => assert!(why.to_string().starts_with(expected), "{why}"),
                 other => panic!("{spec}: {other:?}"),
             }
         }

@@ -5,11 +5,10 @@
 
 use piecework_json::{Value, json};
 
+pub use crate::volume_binding::OLD_CLASS;
 use crate::{meta, quantity::Quantity};
 
 const IS_DEFAULT: [&str; 2] = ["storageclass.kubernetes.io/is-default-class", "storageclass.beta.kubernetes.io/is-default-class"];
-/// Names the class of a claim or a volume in manifests from before there was a field for it, and wins over that.
-pub const OLD_CLASS: &str = "volume.beta.kubernetes.io/storage-class";
 
 /// The class that a claim or a volume names.
 pub fn named(object: &Value) -> Option<&str> {

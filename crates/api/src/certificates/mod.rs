@@ -4,7 +4,7 @@
 
 pub mod request;
 
-pub use request::{Names, Request};
+pub use request::{Names, Request, RequestError};
 
 /// Client certificates of anybody for the API server.
 pub const API_CLIENT: &str = "kubernetes.io/kube-apiserver-client";

@@ -38,21 +38,43 @@ pub struct Request {
     pub public_key: Vec<u8>,
 }
 
+/// An error from parsing a certificate request.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum RequestError {
+    /// The input has no complete `CERTIFICATE REQUEST` block.
+    #[error("PEM block type must be CERTIFICATE REQUEST")]
+    MissingBlock,
+    /// The input has several PEM blocks.
+    #[error("the certificate request must contain exactly one PEM block")]
+    MultipleBlocks,
+    /// The block is not valid base64.
+    #[error("the PEM block is not base64: {0}")]
+    Base64(base64::DecodeError),
+    /// The block is not a DER-encoded PKCS #10 request.
+    #[error("cannot parse the certificate request: {0}")]
+    Malformed(String),
+    /// The signature cannot be verified with the request's public key.
+    #[error("the signature of the certificate request does not hold: {0}")]
+    InvalidSignature(String),
+    /// The subject is ambiguous.
+    #[error("the certificate request has more than one common name")]
+    MultipleCommonNames,
+}
+
 impl Request {
     /// # Errors
-    /// What is wrong, as the end of a sentence.
-    pub fn parse(pem: &str) -> Result<Self, String> {
+    /// Fails unless `pem` is exactly one correctly signed request with at most one common name.
+    pub fn parse(pem: &str) -> Result<Self, RequestError> {
         let der = der(pem)?;
-        let malformed = |error: String| format!("cannot parse the certificate request: {error}");
-        let (rest, request) = X509CertificationRequest::from_der(&der).map_err(|error| malformed(error.to_string()))?;
+        let (rest, request) = X509CertificationRequest::from_der(&der).map_err(|error| RequestError::Malformed(error.to_string()))?;
         if !rest.is_empty() {
-            return Err(malformed("trailing data".into()));
+            return Err(RequestError::Malformed("trailing data".into()));
         }
-        request.verify_signature().map_err(|error| format!("the signature of the certificate request does not hold: {error}"))?;
+        request.verify_signature().map_err(|error| RequestError::InvalidSignature(error.to_string()))?;
         let info = &request.certification_request_info;
         // Whoever approves it is shown the last by kubectl, and the certificate would be that of the first.
         if info.subject.iter_common_name().count() > 1 {
-            return Err("the certificate request has more than one common name".into());
+            return Err(RequestError::MultipleCommonNames);
         }
         let mut names = Names {
             user: info.subject.iter_common_name().next().and_then(|name| name.as_str().ok()).unwrap_or_default().to_owned(),
@@ -85,17 +107,16 @@ impl Names {
     }
 }
 
-fn der(pem: &str) -> Result<Vec<u8>, String> {
-    let wrong = || "PEM block type must be CERTIFICATE REQUEST".to_owned();
+fn der(pem: &str) -> Result<Vec<u8>, RequestError> {
     // PEM parsers disagree on which blocks to skip, so with several blocks the approver could
     // review a different request from the one that is signed.
     if pem.matches("-----BEGIN").count() > 1 {
-        return Err("the certificate request must contain exactly one PEM block".into());
+        return Err(RequestError::MultipleBlocks);
     }
-    let (_, rest) = pem.split_once(BEGIN).ok_or_else(wrong)?;
-    let (body, _) = rest.split_once(END).ok_or_else(wrong)?;
+    let (_, rest) = pem.split_once(BEGIN).ok_or(RequestError::MissingBlock)?;
+    let (body, _) = rest.split_once(END).ok_or(RequestError::MissingBlock)?;
     let text: String = body.split_whitespace().collect();
-    STANDARD.decode(text).map_err(|error| format!("the PEM block is not base64: {error}"))
+    STANDARD.decode(text).map_err(RequestError::Base64)
 }
 
 #[cfg(test)]
@@ -139,7 +160,7 @@ mod tests {
             (&format!("{other}{FROM_OPENSSL}"), "exactly one"),
             (&forged, "signature"),
         ] {
-            let refused = Request::parse(text).unwrap_err();
+            let refused = Request::parse(text).unwrap_err().to_string();
             assert!(refused.contains(why), "{refused}");
         }
     }

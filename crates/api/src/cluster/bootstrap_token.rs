@@ -13,7 +13,7 @@ use jiff::Timestamp;
 use piecework_json::{Value, json};
 use ring::hmac;
 
-use crate::{meta, strategy};
+use crate::{meta, time};
 
 /// Where the Secrets are.
 pub const NAMESPACE: &str = "kube-system";
@@ -103,34 +103,53 @@ pub struct BootstrapToken {
     pub expires: Option<Timestamp>,
 }
 
+/// The reason a Secret is not a valid bootstrap token.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum SecretError {
+    /// The Secret has another type or namespace.
+    #[error("the Secret is not of type {SECRET_TYPE} in {NAMESPACE}")]
+    NotABootstrapSecret,
+    /// `token-id` or `token-secret` is missing or malformed.
+    #[error("token-id or token-secret is not what a token has")]
+    MalformedToken,
+    /// The name does not match `token-id`.
+    #[error("the Secret's name is not that of the token")]
+    NameMismatch,
+    /// `expiration` is not a timestamp.
+    #[error("expiration {value:?}: {reason}")]
+    InvalidExpiration { value: String, reason: String },
+    /// An extra group is not a valid bootstrapper group.
+    #[error("auth-extra-groups: {0:?} does not begin with {GROUP}: or has other characters than a-z, 0-9, : and -")]
+    InvalidGroup(String),
+}
+
 impl BootstrapToken {
     /// `secret` as JSON of the API.
     ///
     /// # Errors
     /// Why it is no token; for logs, not for who shows it.
-    pub fn of_secret(secret: &Value) -> Result<Self, String> {
+    pub fn of_secret(secret: &Value) -> Result<Self, SecretError> {
         if secret["type"] != SECRET_TYPE || meta::namespace(secret) != NAMESPACE {
-            return Err(format!("the Secret is not of type {SECRET_TYPE} in {NAMESPACE}"));
+            return Err(SecretError::NotABootstrapSecret);
         }
         let text = |name: &str| {
             let bytes = secret["data"][name].as_str().and_then(|text| STANDARD.decode(text).ok());
             bytes.and_then(|bytes| String::from_utf8(bytes).ok()).unwrap_or_default()
         };
-        let token = Token::parse(&format!("{}.{}", text("token-id"), text("token-secret")))
-            .ok_or("token-id or token-secret is not what a token has")?;
+        let token = Token::parse(&format!("{}.{}", text("token-id"), text("token-secret"))).ok_or(SecretError::MalformedToken)?;
         if meta::name(secret) != format!("{SECRET_PREFIX}{}", token.id) {
-            return Err("the Secret's name is not that of the token".into());
+            return Err(SecretError::NameMismatch);
         }
         let expires = match text("expiration") {
             time if time.is_empty() => None,
-            time => Some(time.parse().map_err(|error| format!("expiration {time:?}: {error}"))?),
+            time => {
+                Some(time.parse::<Timestamp>().map_err(|error| SecretError::InvalidExpiration { value: time, reason: error.to_string() })?)
+            }
         };
         let mut groups = vec![GROUP.to_owned()];
         for group in text("auth-extra-groups").split(',').map(str::trim).filter(|group| !group.is_empty()) {
             if !valid_group(group) {
-                return Err(format!(
-                    "auth-extra-groups: {group:?} does not begin with {GROUP}: or has other characters than a-z, 0-9, : and -"
-                ));
+                return Err(SecretError::InvalidGroup(group.to_owned()));
             }
             groups.push(group.to_owned());
         }
@@ -164,7 +183,7 @@ pub fn secret(token: &Token, expires: Option<Timestamp>, extra_groups: &[String]
         "usage-bootstrap-authentication": "true", "usage-bootstrap-signing": "true",
     });
     if let Some(expires) = expires {
-        data["expiration"] = json!(strategy::time(expires));
+        data["expiration"] = json!(time::to_rfc3339(expires));
     }
     if !extra_groups.is_empty() {
         data["auth-extra-groups"] = json!(extra_groups.join(","));
@@ -233,7 +252,7 @@ mod tests {
             (with(&[("auth-extra-groups", "system:bootstrappers:")]), "auth-extra-groups"),
             (encode(&plain[..1]), "token-secret"),
         ] {
-            let refused = BootstrapToken::of_secret(&secret).unwrap_err();
+            let refused = BootstrapToken::of_secret(&secret).unwrap_err().to_string();
             assert!(refused.contains(why), "{refused}");
         }
         let mut other = with(&[]);

@@ -4,7 +4,7 @@
 
 mod check;
 mod duplicates;
-mod not_unicode;
+mod invalid_unicode;
 mod numbers;
 mod scalars;
 
@@ -53,7 +53,7 @@ pub fn parse_json(bytes: &[u8]) -> Result<(Value, Vec<String>), Status> {
     if let Some(value) = piecework_json::from_usual(bytes) {
         return Ok((value, Vec::new()));
     }
-    let parsed = duplicates::parse(bytes).or_else(|error| match not_unicode::replaced(bytes) {
+    let parsed = duplicates::parse(bytes).or_else(|error| match invalid_unicode::replaced(bytes) {
         Some(replaced) => duplicates::parse(&replaced),
         None => Err(error),
     });

@@ -10,7 +10,7 @@ mod pod;
 pub use pod::account_alias;
 use pod::{pod_spec, requests};
 
-use crate::{kinds::Kind, quantity};
+use crate::{kind::Kind, quantity};
 use base64::{Engine, engine::general_purpose::STANDARD as BASE64};
 use piecework_json::{Map, Text, Value, json};
 
@@ -26,75 +26,13 @@ pub const FAILED_JOBS_HISTORY_LIMIT: i64 = 1;
 
 /// Fills in the defaults of the kind.
 pub fn apply(kind: &Kind, object: &mut Value) {
-    match kind.kind {
-        "Job" => job(object),
-        "CronJob" => cron_job(object),
-        "Pod" => {
-            if let Some(spec) = object.get_mut("spec") {
-                pod_spec(spec);
-                set(spec, "enableServiceLinks", true);
-                // Of a template it stays as it was written.
-                if spec["terminationGracePeriodSeconds"].as_i64().is_some_and(|seconds| seconds < 0) {
-                    spec["terminationGracePeriodSeconds"] = json!(1);
-                }
-                requests(spec);
-            }
-        }
-        "PodTemplate" => {
-            if let Some(template) = object.get_mut("template") {
-                set(template, "metadata", Map::new());
-                template.get_mut("spec").into_iter().for_each(pod_spec);
-            }
-        }
-        "Secret" => secret(object),
-        "Node" => node(object),
-        "Namespace" => namespace(object),
-        "RoleBinding" | "ClusterRoleBinding" => binding(object),
-        "Service" => {
-            service(object);
-            conditions(object);
-        }
-        "Endpoints" => endpoints(object),
-        "EndpointSlice" => endpoint_slice(object),
-        "PriorityClass" => {
-            set_text(object, "preemptionPolicy", "PreemptLowerPriority");
-            set(object, "value", 0);
-        }
-        "Lease" => set(object, "spec", Map::new()),
-        "PodDisruptionBudget" => {
-            set(object, "spec", Map::new());
-            conditions(object);
-        }
-        "ResourceQuota" => resource_quota(object),
-        "LimitRange" => limit_range(object),
-        "PersistentVolumeClaim" => {
-            set_phase(object);
-            set_mode(object);
-            for amounts in ["/spec/resources/limits", "/spec/resources/requests"] {
-                quantities(object.pointer_mut(amounts));
-            }
-        }
-        "PersistentVolume" => {
-            set_phase(object);
-            set_mode(object);
-            if let Some(spec) = object.get_mut("spec") {
-                set_text(spec, "persistentVolumeReclaimPolicy", "Retain");
-                if let Some(source) = spec.get_mut("hostPath") {
-                    set(source, "type", "");
-                }
-            }
-        }
-        "StorageClass" => {
-            set_text(object, "reclaimPolicy", "Delete");
-            set_text(object, "volumeBindingMode", "Immediate");
-        }
-        _ => {}
-    }
+    (kind.strategy.apply_defaults)(object);
 }
 
 /// The same for the next version of `old`, which has its defaults. Most writes of Pods and Jobs touch nothing that has any.
 pub fn apply_again(kind: &Kind, new: &mut Value, old: &Value) {
-    let same = matches!(kind.kind, "Pod" | "Job") && new["spec"] == old["spec"] && new["metadata"]["labels"] == old["metadata"]["labels"];
+    let same =
+        kind.strategy.defaults_only_spec_and_labels && new["spec"] == old["spec"] && new["metadata"]["labels"] == old["metadata"]["labels"];
     if !same {
         apply(kind, new);
     }
@@ -151,7 +89,69 @@ pub(crate) fn each<'a>(object: &'a mut Value, list: &str) -> impl Iterator<Item 
     object.get_mut(list).and_then(Value::as_array_mut).into_iter().flatten()
 }
 
-fn job(object: &mut Value) {
+pub(crate) fn apply_to_pod(object: &mut Value) {
+    if let Some(spec) = object.get_mut("spec") {
+        pod_spec(spec);
+        set(spec, "enableServiceLinks", true);
+        // Of a template it stays as it was written.
+        if spec["terminationGracePeriodSeconds"].as_i64().is_some_and(|seconds| seconds < 0) {
+            spec["terminationGracePeriodSeconds"] = json!(1);
+        }
+        requests(spec);
+    }
+}
+
+pub(crate) fn apply_to_pod_template(object: &mut Value) {
+    if let Some(template) = object.get_mut("template") {
+        set(template, "metadata", Map::new());
+        template.get_mut("spec").into_iter().for_each(pod_spec);
+    }
+}
+
+pub(crate) fn apply_to_service(object: &mut Value) {
+    apply_to_service_spec(object);
+    conditions(object);
+}
+
+pub(crate) fn apply_to_priority_class(object: &mut Value) {
+    set_text(object, "preemptionPolicy", "PreemptLowerPriority");
+    set(object, "value", 0);
+}
+
+pub(crate) fn apply_to_lease(object: &mut Value) {
+    set(object, "spec", Map::new());
+}
+
+pub(crate) fn apply_to_disruption_budget(object: &mut Value) {
+    set(object, "spec", Map::new());
+    conditions(object);
+}
+
+pub(crate) fn apply_to_claim(object: &mut Value) {
+    set_phase(object);
+    set_mode(object);
+    for amounts in ["/spec/resources/limits", "/spec/resources/requests"] {
+        quantities(object.pointer_mut(amounts));
+    }
+}
+
+pub(crate) fn apply_to_volume(object: &mut Value) {
+    set_phase(object);
+    set_mode(object);
+    if let Some(spec) = object.get_mut("spec") {
+        set_text(spec, "persistentVolumeReclaimPolicy", "Retain");
+        if let Some(source) = spec.get_mut("hostPath") {
+            set(source, "type", "");
+        }
+    }
+}
+
+pub(crate) fn apply_to_storage_class(object: &mut Value) {
+    set_text(object, "reclaimPolicy", "Delete");
+    set_text(object, "volumeBindingMode", "Immediate");
+}
+
+pub(crate) fn apply_to_job(object: &mut Value) {
     let Some(spec) = object.get_mut("spec").filter(|s| s.is_object()) else { return };
     let unset = |spec: &Value, field: &str| spec[field].is_null();
     if unset(spec, "completions") && unset(spec, "parallelism") {
@@ -195,7 +195,7 @@ fn failure_policy(job_spec: &mut Value) {
 
 /// Of the Job in it only the parts below the Job's own fields, as upstream: what a Job gets is decided when it is created (spec/jobs.md
 /// 7.1).
-fn cron_job(object: &mut Value) {
+pub(crate) fn apply_to_cron_job(object: &mut Value) {
     // What is missing in one without a spec is said of its fields.
     set(object, "spec", Map::new());
     let Some(spec) = object.get_mut("spec").filter(|s| s.is_object()) else { return };
@@ -238,7 +238,7 @@ fn spell(value: &mut Value) {
 }
 
 /// `stringData` is write-only: it is merged into `data` and never stored.
-fn secret(object: &mut Value) {
+pub(crate) fn apply_to_secret(object: &mut Value) {
     set_text(object, "type", "Opaque");
     let Some(texts) = object.as_object_mut().and_then(|map| map.remove("stringData")) else { return };
     for (key, text) in texts.as_object().into_iter().flatten() {
@@ -251,7 +251,7 @@ fn secret(object: &mut Value) {
     }
 }
 
-fn node(object: &mut Value) {
+pub(crate) fn apply_to_node(object: &mut Value) {
     set(object, "spec", Map::new());
     set(object, "status", Map::new());
     pod_ranges(object);
@@ -280,7 +280,7 @@ fn pod_ranges(object: &mut Value) {
 }
 
 /// Groups of a binding's role and subjects; ServiceAccounts are in the core group.
-fn binding(object: &mut Value) {
+pub(crate) fn apply_to_binding(object: &mut Value) {
     const GROUP: &str = "rbac.authorization.k8s.io";
     if let Some(reference) = object.get_mut("roleRef").filter(|reference| reference.is_object()) {
         set_text(reference, "apiGroup", GROUP);
@@ -293,7 +293,7 @@ fn binding(object: &mut Value) {
 /// Seconds for which a client stays with one Pod when `sessionAffinity: ClientIP` names no time.
 pub const CLIENT_AFFINITY_SECONDS: i64 = 10_800;
 
-fn service(object: &mut Value) {
+fn apply_to_service_spec(object: &mut Value) {
     let Some(spec) = object.get_mut("spec").filter(|spec| spec.is_object()) else { return };
     set_text(spec, "type", "ClusterIP");
     set_text(spec, "sessionAffinity", "None");
@@ -341,7 +341,7 @@ fn conditions(object: &mut Value) {
     }
 }
 
-fn endpoints(object: &mut Value) {
+pub(crate) fn apply_to_endpoints(object: &mut Value) {
     for subset in each(object, "subsets") {
         for port in each(subset, "ports") {
             set_text(port, "protocol", "TCP");
@@ -349,14 +349,14 @@ fn endpoints(object: &mut Value) {
     }
 }
 
-fn endpoint_slice(object: &mut Value) {
+pub(crate) fn apply_to_endpoint_slice(object: &mut Value) {
     for port in each(object, "ports").filter(|port| port.is_object()) {
         set_text(port, "protocol", "TCP");
         set(port, "name", "");
     }
 }
 
-fn resource_quota(object: &mut Value) {
+pub(crate) fn apply_to_resource_quota(object: &mut Value) {
     quantities(object.get_mut("spec").and_then(|spec| spec.get_mut("hard")));
     for field in ["hard", "used"] {
         quantities(object.get_mut("status").and_then(|status| status.get_mut(field)));
@@ -364,7 +364,7 @@ fn resource_quota(object: &mut Value) {
 }
 
 /// For containers a maximum is also the default limit, and the default limit (else the minimum) the default request.
-fn limit_range(object: &mut Value) {
+pub(crate) fn apply_to_limit_range(object: &mut Value) {
     let Some(spec) = object.get_mut("spec") else { return };
     for item in each(spec, "limits").filter(|item| item.is_object()) {
         for field in ["max", "min", "default", "defaultRequest", "maxLimitRequestRatio"] {
@@ -380,7 +380,7 @@ fn limit_range(object: &mut Value) {
 }
 
 /// The immutable label by which selectors find a namespace by name.
-fn namespace(object: &mut Value) {
+pub(crate) fn apply_to_namespace(object: &mut Value) {
     set(object, "status", Map::new());
     object.get_mut("status").into_iter().for_each(|status| set_text(status, "phase", "Active"));
     let name = crate::meta::name(object).to_owned();

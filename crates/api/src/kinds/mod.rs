@@ -1,117 +1,22 @@
-//! The one registry of kinds. Routes, codecs, discovery and OpenAPI follow from a row here; a kind's defaults, rules and table columns are
-//! match arms elsewhere (docs/extending.md has the list).
+//! The registry of served kinds.
 //!
-//! In: nothing. Out: static rows that describe each served kind. Never: a kind whose controller or store does not exist yet
-//! (a published resource that does nothing would be a silent promise).
+//! Each kind is one row. Routes, discovery and OpenAPI follow from its [`Kind`] fields; defaulting,
+//! validation, table output and quota accounting follow from its [`Strategy`]. To add a kind, add a
+//! row to `stored.rs` and write the functions that it names.
 
 mod create_only;
 mod empty;
 mod stored;
 
+pub use crate::kind::{Kind, Propagation, Scope, Strategy, Subresource};
+
+use crate::kind::DEFAULT_STRATEGY;
 use create_only::CREATE_ONLY;
 use empty::EMPTY_KINDS;
 use stored::KINDS;
 
-/// Where objects of a kind live.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Scope {
-    /// Inside one namespace.
-    Namespaced,
-    /// Beside the namespaces.
-    Cluster,
-}
-
-/// What DELETE does when no propagation policy is given (spec/api.md 6.6, point 3).
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Propagation {
-    /// Dependents stay and lose their owner reference.
-    Orphan,
-    /// The object goes at once, dependents afterwards.
-    Background,
-    /// Dependents go first.
-    Foreground,
-}
-
-/// One served kind.
-#[derive(Debug, Clone, Copy)]
-pub struct Kind {
-    /// "" for the core group.
-    pub group: &'static str,
-    /// `v1`.
-    pub version: &'static str,
-    /// `Job`.
-    pub kind: &'static str,
-    /// `jobs`: the resource name in URLs.
-    pub plural: &'static str,
-    /// `job`.
-    pub singular: &'static str,
-    /// `po` for pods.
-    pub short_names: &'static [&'static str],
-    /// `all` where `kubectl get all` shows the kind.
-    pub categories: &'static [&'static str],
-    /// Namespaced or cluster-wide.
-    pub scope: Scope,
-    /// Name in the schema, e.g. `io.k8s.api.batch.v1.Job`.
-    pub definition: &'static str,
-    /// Paths below one object.
-    pub subresources: &'static [Subresource],
-    /// DELETE without a policy.
-    pub default_propagation: Propagation,
-    /// DELETE is graceful (Pods only).
-    pub graceful: bool,
-    /// PUT without resourceVersion is allowed (not for Leases and PodDisruptionBudgets).
-    pub unconditional_update: bool,
-    /// DELETE answers with the object instead of a Status (pods, services, serviceaccounts, namespaces, ...).
-    pub delete_returns_object: bool,
-    /// Field labels beside metadata.name and metadata.namespace: (label, JSON pointer into the object).
-    pub field_labels: &'static [(&'static str, &'static str)],
-    /// metadata.generation is kept.
-    pub has_generation: bool,
-    /// PUT of what does not exist creates it (Leases, Services, Events, RBAC, ...).
-    pub create_on_update: bool,
-    /// Verbs of the main resource, in discovery order.
-    pub verbs: &'static [&'static str],
-}
-
-/// A path below one object, such as `/status`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Subresource {
-    /// `status`, `log`, `binding`, `eviction`, ...
-    pub name: &'static str,
-    /// Verbs as discovery prints them.
-    pub verbs: &'static [&'static str],
-    /// (group, version, kind) in discovery when it differs from the parent's.
-    pub response_kind: Option<(&'static str, &'static str, &'static str)>,
-}
-
 /// Verbs of most kinds' main resource, in discovery order (spec/api.md 3.3).
 const STANDARD_VERBS: &[&str] = &["create", "delete", "deletecollection", "get", "list", "patch", "update", "watch"];
-
-impl Kind {
-    /// `v1` or `batch/v1`.
-    pub fn api_version(&self) -> String {
-        if self.group.is_empty() { self.version.into() } else { [self.group, "/", self.version].concat() }
-    }
-    fn has_api_version(&self, api_version: &str) -> bool {
-        if self.group.is_empty() { api_version == self.version } else { api_version.split_once('/') == Some((self.group, self.version)) }
-    }
-    /// `jobs.batch`, `pods`: how messages name the resource.
-    pub fn qualified_resource(&self) -> String {
-        if self.group.is_empty() { self.plural.into() } else { format!("{}.{}", self.plural, self.group) }
-    }
-    /// Whether objects live in a namespace.
-    pub fn namespaced(&self) -> bool {
-        self.scope == Scope::Namespaced
-    }
-    /// Whether the kind can be listed and watched, but never has objects.
-    pub fn is_always_empty(&self) -> bool {
-        !self.verbs.contains(&"create")
-    }
-    /// The subresource of that name, if the kind has it.
-    pub fn subresource(&self, name: &str) -> Option<&Subresource> {
-        self.subresources.iter().find(|s| s.name == name)
-    }
-}
 
 /// What most kinds share; each row overrides what differs.
 const PLAIN: Kind = Kind {
@@ -133,6 +38,7 @@ const PLAIN: Kind = Kind {
     has_generation: false,
     create_on_update: false,
     verbs: STANDARD_VERBS,
+    strategy: &DEFAULT_STRATEGY,
 };
 
 /// All kinds that objects can be made of, in discovery order (core first).
@@ -178,6 +84,24 @@ mod tests {
             assert_eq!(kind.singular, kind.kind.to_lowercase());
         }
         assert!(by_kind("batch/v1beta1", "CronJob").is_none(), "only what is served");
+    }
+
+    #[test]
+    fn every_writable_kind_has_its_own_strategy() {
+        for kind in served() {
+            let uses_default = std::ptr::eq(kind.strategy, &DEFAULT_STRATEGY);
+            assert_eq!(uses_default, kind.is_always_empty(), "{}", kind.qualified_resource());
+        }
+    }
+
+    #[test]
+    fn create_discards_client_status() {
+        // Nodes register together with their status.
+        for kind in kinds().iter().filter(|kind| kind.subresource("status").is_some() && kind.kind != "Node") {
+            let mut object = piecework_json::json!({"spec": {}, "status": {"fromClient": true}});
+            crate::strategy::prepare_create(kind, &mut object, jiff::Timestamp::UNIX_EPOCH);
+            assert!(object["status"]["fromClient"].is_null(), "{}", kind.kind);
+        }
     }
 
     #[test]

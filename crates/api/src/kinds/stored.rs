@@ -2,7 +2,22 @@
 //!
 //! In: nothing. Out: rows of the registry. Never: a kind of which nothing is stored (`create_only.rs` and `empty.rs` have those).
 
-use super::{Kind, PLAIN, Propagation, Scope, Subresource};
+use super::{DEFAULT_STRATEGY, Kind, PLAIN, Propagation, Scope, Strategy, Subresource};
+use crate::{
+    admission::{limit_range, quota},
+    defaults, meta, names,
+    strategy::{self, warnings},
+    supported, table,
+    validation::{
+        batch,
+        cluster::{certificate_signing_request, event, lease, namespace, node},
+        config,
+        network::{endpoints, service},
+        pod,
+        policy::{disruption, limits, priority_class},
+        rbac, storage,
+    },
+};
 
 const STATUS: Subresource = Subresource { name: "status", verbs: &["get", "patch", "update"], response_kind: None };
 
@@ -19,6 +34,7 @@ pub(super) static KINDS: &[Kind] = &[
         singular: "configmap",
         short_names: &["cm"],
         definition: "io.k8s.api.core.v1.ConfigMap",
+        strategy: &Strategy { validate: config::config_map, printer: table::simple::CONFIG_MAP, ..DEFAULT_STRATEGY },
         ..PLAIN
     },
     Kind {
@@ -28,6 +44,12 @@ pub(super) static KINDS: &[Kind] = &[
         short_names: &["ep"],
         definition: "io.k8s.api.core.v1.Endpoints",
         create_on_update: true,
+        strategy: &Strategy {
+            apply_defaults: defaults::apply_to_endpoints,
+            validate: |new, _, errors| endpoints::endpoints(new, errors),
+            printer: table::ENDPOINTS,
+            ..DEFAULT_STRATEGY
+        },
         ..PLAIN
     },
     Kind {
@@ -50,6 +72,16 @@ pub(super) static KINDS: &[Kind] = &[
             ("source", "/source/component"),
             ("type", "/type"),
         ],
+        strategy: &Strategy {
+            prepare_create: |event, _| strategy::cluster::fill_event_fields(event),
+            prepare_update: |event, _| strategy::cluster::fill_event_fields(event),
+            // Events are named after their object, which may be a role such as `system:node`.
+            validate_name: names::path_segment,
+            validate: |new, _, errors| event::every(new, errors),
+            tracks_fields_on_create: |_| false,
+            printer: table::EVENT,
+            ..DEFAULT_STRATEGY
+        },
         ..PLAIN
     },
     Kind {
@@ -59,6 +91,11 @@ pub(super) static KINDS: &[Kind] = &[
         short_names: &["limits"],
         definition: "io.k8s.api.core.v1.LimitRange",
         create_on_update: true,
+        strategy: &Strategy {
+            apply_defaults: defaults::apply_to_limit_range,
+            validate: |new, _, errors| limits::limit_range(new, errors),
+            ..DEFAULT_STRATEGY
+        },
         ..PLAIN
     },
     Kind {
@@ -72,6 +109,16 @@ pub(super) static KINDS: &[Kind] = &[
         delete_returns_object: true,
         field_labels: &[("status.phase", "/status/phase")],
         verbs: &["create", "delete", "get", "list", "patch", "update", "watch"],
+        strategy: &Strategy {
+            apply_defaults: defaults::apply_to_namespace,
+            prepare_create: strategy::cluster::prepare_namespace,
+            prepare_update: strategy::keep_spec,
+            validate_name: names::dns_label,
+            validate: namespace::validate,
+            validate_status: namespace::validate_status,
+            printer: table::simple::NAMESPACE,
+            ..DEFAULT_STRATEGY
+        },
         ..PLAIN
     },
     Kind {
@@ -83,6 +130,13 @@ pub(super) static KINDS: &[Kind] = &[
         definition: "io.k8s.api.core.v1.Node",
         subresources: &[STATUS, Subresource { name: "proxy", verbs: PROXY, response_kind: Some(("", "v1", "NodeProxyOptions")) }],
         field_labels: &[("spec.unschedulable", "/spec/unschedulable")],
+        strategy: &Strategy {
+            apply_defaults: defaults::apply_to_node,
+            validate: node::validate,
+            validate_status: |new, old, errors| node::validate(new, Some(old), errors),
+            printer: table::NODE,
+            ..DEFAULT_STRATEGY
+        },
         ..PLAIN
     },
     Kind {
@@ -93,6 +147,19 @@ pub(super) static KINDS: &[Kind] = &[
         definition: "io.k8s.api.core.v1.PersistentVolumeClaim",
         subresources: &[STATUS],
         delete_returns_object: true,
+        strategy: &Strategy {
+            apply_defaults: defaults::apply_to_claim,
+            prepare_create: strategy::storage::prepare_claim,
+            warn_on_create: warnings::check_claim,
+            warn_on_update: |claim, _| warnings::check_claim(claim),
+            validate: storage::claim,
+            validate_status: storage::same_class,
+            check_supported: supported::check_claim,
+            check_limit_range: limit_range::check_claim,
+            quota: quota::CLAIM,
+            printer: table::CLAIM,
+            ..DEFAULT_STRATEGY
+        },
         ..PLAIN
     },
     Kind {
@@ -104,6 +171,15 @@ pub(super) static KINDS: &[Kind] = &[
         definition: "io.k8s.api.core.v1.PersistentVolume",
         subresources: &[STATUS],
         delete_returns_object: true,
+        strategy: &Strategy {
+            apply_defaults: defaults::apply_to_volume,
+            prepare_create: strategy::storage::prepare_volume,
+            record_status_time: strategy::storage::record_phase_transition,
+            validate: storage::volume,
+            check_supported: supported::check_volume,
+            printer: table::VOLUME,
+            ..DEFAULT_STRATEGY
+        },
         ..PLAIN
     },
     Kind {
@@ -139,6 +215,22 @@ pub(super) static KINDS: &[Kind] = &[
             ("status.nominatedNodeName", "/status/nominatedNodeName"),
         ],
         has_generation: true,
+        strategy: &Strategy {
+            apply_defaults: defaults::apply_to_pod,
+            defaults_only_spec_and_labels: true,
+            prepare_create: strategy::pod::prepare_create,
+            prepare_update: strategy::pod::prepare_update,
+            prepare_status_update: strategy::pod::prepare_status_update,
+            warn_on_create: warnings::pod::pod,
+            validate: pod::validate,
+            validate_status: pod::update::status,
+            check_supported: supported::check_pod,
+            tracks_fields_on_create: |pod| meta::controller(pod).is_none(),
+            check_limit_range: limit_range::check_pod,
+            quota: quota::POD,
+            printer: table::POD,
+            ..DEFAULT_STRATEGY
+        },
         ..PLAIN
     },
     Kind {
@@ -148,6 +240,15 @@ pub(super) static KINDS: &[Kind] = &[
         definition: "io.k8s.api.core.v1.PodTemplate",
         delete_returns_object: true,
         has_generation: true,
+        strategy: &Strategy {
+            apply_defaults: defaults::apply_to_pod_template,
+            has_spec_changed: |new, old| new["template"] != old["template"],
+            warn_on_create: warnings::check_pod_template,
+            warn_on_update: warnings::check_pod_template_update,
+            validate: |new, _, errors| pod::template(&new["template"], "template", errors),
+            printer: table::simple::POD_TEMPLATE,
+            ..DEFAULT_STRATEGY
+        },
         ..PLAIN
     },
     Kind {
@@ -158,6 +259,15 @@ pub(super) static KINDS: &[Kind] = &[
         definition: "io.k8s.api.core.v1.ResourceQuota",
         subresources: &[STATUS],
         delete_returns_object: true,
+        strategy: &Strategy {
+            apply_defaults: defaults::apply_to_resource_quota,
+            prepare_create: strategy::clear_status,
+            prepare_update: strategy::policy::keep_written_off,
+            validate: limits::resource_quota,
+            validate_status: |new, old, errors| limits::resource_quota(new, Some(old), errors),
+            printer: table::simple::RESOURCE_QUOTA,
+            ..DEFAULT_STRATEGY
+        },
         ..PLAIN
     },
     Kind {
@@ -166,6 +276,14 @@ pub(super) static KINDS: &[Kind] = &[
         singular: "secret",
         definition: "io.k8s.api.core.v1.Secret",
         field_labels: &[("type", "/type")],
+        strategy: &Strategy {
+            apply_defaults: defaults::apply_to_secret,
+            warn_on_create: warnings::check_secret,
+            warn_on_update: |secret, _| warnings::check_secret(secret),
+            validate: config::secret,
+            printer: table::simple::SECRET,
+            ..DEFAULT_STRATEGY
+        },
         ..PLAIN
     },
     Kind {
@@ -180,6 +298,7 @@ pub(super) static KINDS: &[Kind] = &[
             response_kind: Some(("authentication.k8s.io", "v1", "TokenRequest")),
         }],
         delete_returns_object: true,
+        strategy: &Strategy { printer: table::simple::SERVICE_ACCOUNT, ..DEFAULT_STRATEGY },
         ..PLAIN
     },
     Kind {
@@ -193,6 +312,20 @@ pub(super) static KINDS: &[Kind] = &[
         subresources: &[STATUS, Subresource { name: "proxy", verbs: PROXY, response_kind: Some(("", "v1", "ServiceProxyOptions")) }],
         delete_returns_object: true,
         field_labels: &[("spec.clusterIP", "/spec/clusterIP"), ("spec.type", "/spec/type")],
+        strategy: &Strategy {
+            apply_defaults: defaults::apply_to_service,
+            prepare_create: strategy::service::prepare_create,
+            prepare_update: strategy::service::update,
+            warn_on_create: warnings::check_service,
+            warn_on_update: |service, _| warnings::check_service(service),
+            validate_name: service::name,
+            validate: service::service,
+            validate_status: |new, _, errors| service::status(new, errors),
+            check_supported: supported::check_service,
+            quota: quota::SERVICE,
+            printer: table::SERVICE,
+            ..DEFAULT_STRATEGY
+        },
         ..PLAIN
     },
     Kind {
@@ -206,6 +339,20 @@ pub(super) static KINDS: &[Kind] = &[
         default_propagation: Propagation::Orphan,
         field_labels: &[("status.successful", "/status/succeeded")],
         has_generation: true,
+        strategy: &Strategy {
+            apply_defaults: defaults::apply_to_job,
+            defaults_only_spec_and_labels: true,
+            prepare_create: strategy::batch::prepare_job,
+            prepare_status_update: strategy::batch::prepare_job_status,
+            warn_on_create: warnings::job,
+            warn_on_update: warnings::check_job_update,
+            validate: batch::validate_job,
+            validate_status: batch::validate_job_status,
+            check_supported: supported::check_job,
+            names_kind_in_selector_errors: true,
+            printer: table::JOB,
+            ..DEFAULT_STRATEGY
+        },
         ..PLAIN
     },
     Kind {
@@ -218,6 +365,18 @@ pub(super) static KINDS: &[Kind] = &[
         definition: "io.k8s.api.batch.v1.CronJob",
         subresources: &[STATUS],
         has_generation: true,
+        strategy: &Strategy {
+            apply_defaults: defaults::apply_to_cron_job,
+            prepare_create: strategy::batch::prepare_cron_job,
+            record_change_time: strategy::batch::record_schedule_change,
+            warn_on_create: warnings::cron_job,
+            warn_on_update: warnings::check_cron_job_update,
+            validate: batch::validate_cron_job,
+            validate_status: batch::validate_cron_job_status,
+            check_supported: supported::check_cron_job,
+            printer: table::CRON_JOB,
+            ..DEFAULT_STRATEGY
+        },
         ..PLAIN
     },
     Kind {
@@ -230,6 +389,16 @@ pub(super) static KINDS: &[Kind] = &[
         definition: "io.k8s.api.certificates.v1.CertificateSigningRequest",
         subresources: &[Subresource { name: "approval", ..STATUS }, STATUS],
         field_labels: &[("spec.signerName", "/spec/signerName")],
+        strategy: &Strategy {
+            // Otherwise a client could create a request that is already approved.
+            prepare_create: strategy::clear_status,
+            prepare_update: strategy::keep_spec,
+            validate_name: names::path_segment,
+            validate: certificate_signing_request::create,
+            validate_status: certificate_signing_request::status_update,
+            printer: table::SIGNING_REQUEST,
+            ..DEFAULT_STRATEGY
+        },
         ..PLAIN
     },
     Kind {
@@ -240,6 +409,13 @@ pub(super) static KINDS: &[Kind] = &[
         definition: "io.k8s.api.coordination.v1.Lease",
         create_on_update: true,
         unconditional_update: false,
+        strategy: &Strategy {
+            apply_defaults: defaults::apply_to_lease,
+            validate: lease::validate,
+            tracks_fields_on_create: |_| false,
+            printer: table::simple::LEASE,
+            ..DEFAULT_STRATEGY
+        },
         ..PLAIN
     },
     Kind {
@@ -262,6 +438,12 @@ pub(super) static KINDS: &[Kind] = &[
             ("reportingController", "/reportingController"),
             ("type", "/type"),
         ],
+        strategy: &Strategy {
+            validate: event::events,
+            tracks_fields_on_create: |_| false,
+            printer: table::EVENTS_V1_EVENT,
+            ..DEFAULT_STRATEGY
+        },
         ..PLAIN
     },
     Kind {
@@ -274,16 +456,53 @@ pub(super) static KINDS: &[Kind] = &[
         subresources: &[STATUS],
         unconditional_update: false,
         has_generation: true,
+        strategy: &Strategy {
+            apply_defaults: defaults::apply_to_disruption_budget,
+            prepare_create: strategy::policy::prepare_disruption_budget,
+            validate: |new, _, errors| disruption::budget(new, errors),
+            validate_status: |new, _, errors| disruption::status(new, errors),
+            printer: table::simple::DISRUPTION_BUDGET,
+            ..DEFAULT_STRATEGY
+        },
         ..PLAIN
     },
-    Kind { kind: "Role", plural: "roles", singular: "role", definition: "io.k8s.api.rbac.v1.Role", ..RBAC },
-    Kind { kind: "RoleBinding", plural: "rolebindings", singular: "rolebinding", definition: "io.k8s.api.rbac.v1.RoleBinding", ..RBAC },
+    Kind {
+        kind: "Role",
+        plural: "roles",
+        singular: "role",
+        definition: "io.k8s.api.rbac.v1.Role",
+        strategy: &Strategy {
+            validate_name: names::path_segment,
+            validate: |new, _, errors| rbac::role(Scope::Namespaced, new, errors),
+            ..DEFAULT_STRATEGY
+        },
+        ..RBAC
+    },
+    Kind {
+        kind: "RoleBinding",
+        plural: "rolebindings",
+        singular: "rolebinding",
+        definition: "io.k8s.api.rbac.v1.RoleBinding",
+        strategy: &Strategy {
+            apply_defaults: defaults::apply_to_binding,
+            validate_name: names::path_segment,
+            validate: |new, old, errors| rbac::binding(Scope::Namespaced, new, old, errors),
+            printer: table::simple::ROLE_BINDING,
+            ..DEFAULT_STRATEGY
+        },
+        ..RBAC
+    },
     Kind {
         kind: "ClusterRole",
         plural: "clusterroles",
         singular: "clusterrole",
         scope: Scope::Cluster,
         definition: "io.k8s.api.rbac.v1.ClusterRole",
+        strategy: &Strategy {
+            validate_name: names::path_segment,
+            validate: |new, _, errors| rbac::role(Scope::Cluster, new, errors),
+            ..DEFAULT_STRATEGY
+        },
         ..RBAC
     },
     Kind {
@@ -292,6 +511,13 @@ pub(super) static KINDS: &[Kind] = &[
         singular: "clusterrolebinding",
         scope: Scope::Cluster,
         definition: "io.k8s.api.rbac.v1.ClusterRoleBinding",
+        strategy: &Strategy {
+            apply_defaults: defaults::apply_to_binding,
+            validate_name: names::path_segment,
+            validate: |new, old, errors| rbac::binding(Scope::Cluster, new, old, errors),
+            printer: table::simple::CLUSTER_ROLE_BINDING,
+            ..DEFAULT_STRATEGY
+        },
         ..RBAC
     },
     Kind {
@@ -301,6 +527,13 @@ pub(super) static KINDS: &[Kind] = &[
         singular: "endpointslice",
         definition: "io.k8s.api.discovery.v1.EndpointSlice",
         has_generation: true,
+        strategy: &Strategy {
+            apply_defaults: defaults::apply_to_endpoint_slice,
+            has_spec_changed: strategy::service::has_slice_changed,
+            validate: endpoints::slice,
+            printer: table::ENDPOINT_SLICE,
+            ..DEFAULT_STRATEGY
+        },
         ..PLAIN
     },
     Kind {
@@ -312,6 +545,12 @@ pub(super) static KINDS: &[Kind] = &[
         scope: Scope::Cluster,
         definition: "io.k8s.api.scheduling.v1.PriorityClass",
         has_generation: true,
+        strategy: &Strategy {
+            apply_defaults: defaults::apply_to_priority_class,
+            validate: priority_class::validate,
+            printer: table::simple::PRIORITY_CLASS,
+            ..DEFAULT_STRATEGY
+        },
         ..PLAIN
     },
     Kind {
@@ -323,6 +562,12 @@ pub(super) static KINDS: &[Kind] = &[
         scope: Scope::Cluster,
         definition: "io.k8s.api.storage.v1.StorageClass",
         delete_returns_object: true,
+        strategy: &Strategy {
+            apply_defaults: defaults::apply_to_storage_class,
+            validate: storage::class,
+            printer: table::STORAGE_CLASS,
+            ..DEFAULT_STRATEGY
+        },
         ..PLAIN
     },
 ];

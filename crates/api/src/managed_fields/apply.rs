@@ -18,7 +18,7 @@ use super::set::FieldSet;
 use super::shape::Shape;
 use super::{Author, FIELD, strip};
 use crate::decode::{self, FieldValidation};
-use crate::kinds::Kind;
+use crate::kind::Kind;
 use crate::meta;
 use crate::status::Status;
 use crate::validation::ANNOTATIONS_BYTES;

@@ -9,7 +9,7 @@ use super::UNOWNED_METADATA;
 use super::fields_v1::ITSELF;
 use super::path::{PathElement, field_text};
 use super::shape::{self, Shape};
-use crate::kinds::Kind;
+use crate::kind::Kind;
 use crate::schema::{self, Definition, Type};
 
 /// Parts that are always there and therefore never owned as such.
@@ -102,7 +102,7 @@ mod tests {
 
     use super::super::{compare::compare, fields_v1, strip};
     use super::*;
-    use crate::{kinds, validation::samples};
+    use crate::{kinds, validation::fixtures};
 
     /// An object in which nobody has written yet.
     fn blank(definition: &'static Definition) -> Value {
@@ -139,10 +139,10 @@ mod tests {
     fn to_create_is_to_change_a_blank_object() {
         let twice = json!([{"name": "A", "value": "1"}, {"name": "A", "valueFrom": {"fieldRef": {"fieldPath": "metadata.name"}}}]);
         let rows = [
-            ("batch/v1", "Job", samples::job()),
-            ("batch/v1", "CronJob", samples::cron_job()),
-            ("v1", "Pod", samples::pod()),
-            ("v1", "Pod", samples::with(samples::pod(), &[("/spec/containers/0/env", twice)])),
+            ("batch/v1", "Job", fixtures::job()),
+            ("batch/v1", "CronJob", fixtures::cron_job()),
+            ("v1", "Pod", fixtures::pod()),
+            ("v1", "Pod", fixtures::with(fixtures::pod(), &[("/spec/containers/0/env", twice)])),
             ("v1", "ConfigMap", json!({})),
         ];
         let rows = rows.into_iter().map(|(version, kind, object)| (kinds::by_kind(version, kind).unwrap(), object));

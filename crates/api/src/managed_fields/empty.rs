@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use piecework_json::Value;
 
 use super::shape;
-use crate::kinds::Kind;
+use crate::kind::Kind;
 use crate::schema::{self, Definition, ListType, Type};
 
 /// Drops every value that says nothing.

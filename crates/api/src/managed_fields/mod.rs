@@ -26,14 +26,14 @@ mod shape;
 #[cfg(test)]
 mod last_applied_tests;
 #[cfg(test)]
-mod properties;
+mod property_tests;
 #[cfg(test)]
 mod tests;
 
 use piecework_json::{Map, Value};
 
-use crate::kinds::Kind;
-use crate::{meta, schema};
+use crate::kind::Kind;
+use crate::schema;
 use compare::compare;
 use entries::{Entry, Operation, Sent};
 use set::FieldSet;
@@ -63,11 +63,7 @@ pub struct Author<'a> {
 /// Whether ownership of a new object is recorded before anybody applies it. Not for what nobody applies and controllers write by the
 /// thousand: Events, Leases, and Pods that a controller made (docs/adr/0012).
 pub fn tracked_from_creation(kind: &Kind, object: &Value) -> bool {
-    match kind.kind {
-        "Event" | "Lease" => false,
-        "Pod" => meta::controller(object).is_none(),
-        _ => true,
-    }
+    (kind.strategy.tracks_fields_on_create)(object)
 }
 
 /// A create: the author owns everything in the defaulted object. Called before the server adds fields of its own.

@@ -4,7 +4,6 @@
 //! everything, as JSON and as protobuf, also built once.
 //! Never: a path or a type that is not in the registry or reachable from it.
 
-pub(crate) mod descriptions;
 mod gnostic;
 mod paths;
 mod schemas;

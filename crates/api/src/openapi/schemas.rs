@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 
 use piecework_json::{Map, Value, json};
 
-use super::descriptions;
+use crate::schema::descriptions;
 use crate::schema::{self, Definition, Field, ListType, Type};
 
 /// The name of a definition and its schema without the description.

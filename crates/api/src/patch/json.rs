@@ -8,7 +8,7 @@ use json_patch::{
 };
 use serde_json::Value;
 
-use super::{from_the_end, wrong_type};
+use super::{negative_index, wrong_type};
 use crate::status::Status;
 
 /// The most operations of one patch (spec/api.md 6.9).
@@ -40,7 +40,7 @@ pub(super) fn apply(object: &piecework_json::Value, patch: piecework_json::Value
     let mut result = Value::from(object);
     let (mut copied, mut shifted) = (0, 0_usize);
     for operation in operations {
-        let operation = from_the_end::resolved(operation, &result);
+        let operation = negative_index::resolved(operation, &result);
         let (source, given) = match &operation {
             PatchOperation::Copy(CopyOperation { from, .. }) | PatchOperation::Move(MoveOperation { from, .. }) => {
                 (from.resolve(&result).ok(), None)
@@ -89,12 +89,12 @@ fn depth(value: &Value) -> usize {
 /// On failure the document may be half changed.
 fn perform(document: &mut Value, operation: PatchOperation) -> Result<(), PatchError> {
     if let PatchOperation::Move(moved) = &operation
-        && from_the_end::used_by(&moved.path)
+        && negative_index::used_by(&moved.path)
         && let Ok(value) = moved.from.resolve(document).cloned()
     {
         let (removal, addition) = (RemoveOperation { path: moved.from.clone() }, AddOperation { path: moved.path.clone(), value });
         json_patch::patch_unsafe(document, &[PatchOperation::Remove(removal)])?;
-        return perform(document, from_the_end::resolved(PatchOperation::Add(addition), document));
+        return perform(document, negative_index::resolved(PatchOperation::Add(addition), document));
     }
     json_patch::patch_unsafe(document, &[operation])
 }

@@ -2,14 +2,14 @@
 //! In: an object and a patch as values. Out: the patched object (unknown fields in it are for `decode` to report), or a finished Status.
 //! Never: I/O, output that grows beyond a bound of the input (JSON patch copies are metered).
 
-mod from_the_end;
 mod json;
 mod merge;
+mod negative_index;
 mod order;
 mod strategic;
 
 #[cfg(test)]
-mod properties;
+mod property_tests;
 #[cfg(test)]
 mod tests;
 

@@ -24,14 +24,20 @@ enum Family {
     Exponent,
 }
 
-const WRONG: &str = "quantities must match the regular expression '^([+-]?[0-9.]+)([eEinumkKMGTP]*[-+]?[0-9]*)$'";
+/// An error from parsing a quantity.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum QuantityError {
+    /// The string is not a number with an optional known suffix, or is longer than 64 bytes.
+    #[error("quantities must match the regular expression '^([+-]?[0-9.]+)([eEinumkKMGTP]*[-+]?[0-9]*)$'")]
+    Malformed,
+}
 
 const DECIMAL: &[(&str, i32)] = &[("n", -9), ("u", -6), ("m", -3), ("", 0), ("k", 3), ("M", 6), ("G", 9), ("T", 12), ("P", 15), ("E", 18)];
 const BINARY: &[(&str, u32)] = &[("Ki", 10), ("Mi", 20), ("Gi", 30), ("Ti", 40), ("Pi", 50), ("Ei", 60)];
 
-fn parse(text: &str) -> Result<(Quantity, Family), String> {
+fn parse(text: &str) -> Result<(Quantity, Family), QuantityError> {
     if text.is_empty() || text.len() > MAX_TEXT_BYTES {
-        return Err(WRONG.into());
+        return Err(QuantityError::Malformed);
     }
     let (negative, rest) = match text.as_bytes()[0] {
         b'-' => (true, &text[1..]),
@@ -42,9 +48,9 @@ fn parse(text: &str) -> Result<(Quantity, Family), String> {
     let (number, suffix) = rest.split_at(end);
     let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
     if (whole.is_empty() && fraction.is_empty()) || fraction.contains('.') {
-        return Err(WRONG.into());
+        return Err(QuantityError::Malformed);
     }
-    let (exponent, shift, family) = scale(suffix).ok_or(WRONG)?;
+    let (exponent, shift, family) = scale(suffix).ok_or(QuantityError::Malformed)?;
     // digits * 10^(exponent - fraction digits + 9) * 2^shift billionths
     let digits = if fraction.is_empty() { Cow::Borrowed(whole) } else { Cow::Owned(format!("{whole}{fraction}")) };
     let power = exponent - fraction.len() as i32 + 9;
@@ -104,7 +110,7 @@ fn scaled(digits: &str, power: i32, shift: u32) -> i128 {
 
 impl Quantity {
     /// Reads any spelling. Errors: a text that is no quantity.
-    pub fn parse(text: &str) -> Result<Self, String> {
+    pub fn parse(text: &str) -> Result<Self, QuantityError> {
         parse(text).map(|(quantity, _)| quantity)
     }
     /// From whole units.
@@ -147,7 +153,7 @@ pub fn plainly_canonical(text: &str) -> bool {
 }
 
 /// The canonical spelling in the same family: no fraction, largest suffix that keeps it exact (`1024Mi` -> `1Gi`, `0.5` -> `500m`).
-pub fn canonical(text: &str) -> Result<String, String> {
+pub fn canonical(text: &str) -> Result<String, QuantityError> {
     parse(text).map(|(quantity, family)| spelled(quantity, family))
 }
 

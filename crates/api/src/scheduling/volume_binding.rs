@@ -11,7 +11,10 @@ use k8s_openapi::{
 };
 use std::{collections::BTreeMap, sync::Arc};
 
-use crate::{admission::storage_class::OLD_CLASS, affinity, label_selector, quantity::Quantity};
+use crate::{affinity, label_selector, quantity::Quantity};
+
+/// Names the class of a claim or a volume in manifests from before there was a field for it, and wins over that.
+pub const OLD_CLASS: &str = "volume.beta.kubernetes.io/storage-class";
 
 /// Of classes whose volumes people make.
 pub const NO_PROVISIONER: &str = "kubernetes.io/no-provisioner";

@@ -23,7 +23,7 @@ fn data() -> &'static Data {
 }
 
 /// About a type; empty when nothing is published.
-pub(super) fn of_definition(definition: &str) -> &'static str {
+pub(crate) fn of_definition(definition: &str) -> &'static str {
     let data = data();
     data.definitions.get(definition).and_then(|(text, _)| data.texts.get(*text)).map_or("", String::as_str)
 }

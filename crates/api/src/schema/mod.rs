@@ -3,6 +3,7 @@
 //! look-ups.
 //! Never: a look-up that depends on which kinds are registered, and no descriptions (only `openapi` pays for those).
 
+pub(crate) mod descriptions;
 mod load;
 
 use std::collections::BTreeMap;

@@ -4,7 +4,7 @@
 
 use piecework_json::Value;
 
-use crate::{kinds::Kind, status::Status};
+use crate::{kind::Kind, status::Status};
 
 /// Terms over fields: (label, equals?, value). All must hold.
 #[derive(Debug, Clone, Default, PartialEq)]
@@ -25,12 +25,12 @@ impl FieldSelector {
             let value = unescape(value).map_err(|why| Status::bad_request(format!("invalid field selector: {why}")))?;
             let label = label.trim();
             if pointer(kind, label).is_none() {
-                return Err(Status::bad_request(match kind.kind {
-                    "Job" => format!("field label \"{label}\" not supported for Job"),
-                    _ if kind.field_labels.is_empty() => {
-                        format!("\"{label}\" is not a known field selector: only \"metadata.name\", \"metadata.namespace\"")
-                    }
-                    _ => format!("field label not supported: {label}"),
+                return Err(Status::bad_request(if kind.strategy.names_kind_in_selector_errors {
+                    format!("field label \"{label}\" not supported for {}", kind.kind)
+                } else if kind.field_labels.is_empty() {
+                    format!("\"{label}\" is not a known field selector: only \"metadata.name\", \"metadata.namespace\"")
+                } else {
+                    format!("field label not supported: {label}")
                 }));
             }
             terms.push((label.to_owned(), equals, value));

@@ -33,6 +33,20 @@ pub enum Operator {
     LessThan,
 }
 
+/// An error from converting a `LabelSelector` object.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum SelectorError {
+    /// A `matchLabels` value is not a string.
+    #[error("value of label {key} is not a string")]
+    NonStringValue { key: String },
+    /// A `matchExpressions` entry has an unknown operator.
+    #[error("\"{0}\" is not a valid label selector operator")]
+    UnknownOperator(String),
+    /// A key or value is invalid, or the number of values does not suit the operator.
+    #[error("{0}")]
+    InvalidRequirement(String),
+}
+
 impl LabelSelector {
     /// The query form: `a=b,c in (d,e),!f`. 400 when it does not parse.
     pub fn parse(text: &str) -> Result<Self, Status> {
@@ -40,7 +54,7 @@ impl LabelSelector {
     }
 
     /// The object form (`matchLabels`, `matchExpressions`). An absent selector (null) matches nothing, an empty one everything.
-    pub fn from_object(selector: &Value) -> Result<Self, String> {
+    pub fn from_object(selector: &Value) -> Result<Self, SelectorError> {
         if selector.is_null() {
             let never = Requirement { key: String::new(), operator: Operator::In, values: vec![] };
             return Ok(LabelSelector { requirements: vec![never] });
@@ -50,8 +64,8 @@ impl LabelSelector {
             let mut pairs: Vec<_> = labels.iter().collect();
             pairs.sort_by_key(|(key, _)| key.as_str());
             for (key, value) in pairs {
-                let value = value.as_str().ok_or_else(|| format!("value of label {key} is not a string"))?;
-                requirements.push(checked(key, Operator::In, vec![value.to_owned()])?);
+                let value = value.as_str().ok_or_else(|| SelectorError::NonStringValue { key: key.to_string() })?;
+                requirements.push(checked(key, Operator::In, vec![value.to_owned()]).map_err(SelectorError::InvalidRequirement)?);
             }
         }
         for expression in selector["matchExpressions"].as_array().into_iter().flatten() {
@@ -62,9 +76,9 @@ impl LabelSelector {
                 "NotIn" => Operator::NotIn,
                 "Exists" => Operator::Exists,
                 "DoesNotExist" => Operator::DoesNotExist,
-                other => return Err(format!("\"{other}\" is not a valid label selector operator")),
+                other => return Err(SelectorError::UnknownOperator(other.to_owned())),
             };
-            requirements.push(checked(key, operator, values)?);
+            requirements.push(checked(key, operator, values).map_err(SelectorError::InvalidRequirement)?);
         }
         Ok(LabelSelector { requirements })
     }
@@ -148,7 +162,7 @@ fn checked(key: &str, operator: Operator, values: Vec<String>) -> Result<Require
     }
     for (index, value) in values.iter().enumerate() {
         let wrong = names::label_value(value);
-        if !wrong.is_empty() && faults.len() < crate::validation::MAXIMUM_REPORTED_ERRORS {
+        if !wrong.is_empty() && faults.len() < crate::status::MAXIMUM_REPORTED_ERRORS {
             faults.push(format!("values[{index}][{}]: Invalid value: {value:?}: {}", crate::status::shortened(key), wrong.join("; ")));
         }
     }

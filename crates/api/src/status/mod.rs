@@ -7,10 +7,13 @@ mod field_error;
 pub(crate) use field_error::structure;
 pub use field_error::{FieldError, FieldErrorKind};
 
-use crate::kinds::Kind;
+use crate::kind::Kind;
 use piecework_json::Value;
 use serde::{Deserialize, Serialize};
 use std::{borrow::Cow, collections::BTreeSet, fmt};
+
+/// The most broken rules of one object that are told.
+pub const MAXIMUM_REPORTED_ERRORS: usize = 1000;
 
 /// Most bytes of one text from a request that a message repeats: a request may have a hundred thousand faults that all name it.
 pub const MAXIMUM_SHOWN_BYTES: usize = 512;

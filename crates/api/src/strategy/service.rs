@@ -5,6 +5,7 @@
 
 use super::replace;
 use crate::node_port;
+use jiff::Timestamp;
 use piecework_json::{Value, json};
 use std::collections::BTreeMap;
 
@@ -21,7 +22,7 @@ const OF_TYPES: &[(&str, &[&str])] = &[
 ];
 const WITH_ADDRESS: &[&str] = &["ClusterIP", "LoadBalancer", "NodePort"];
 
-pub(super) fn update(new: &mut Value, old: &Value) {
+pub(crate) fn update(new: &mut Value, old: &Value) {
     keep_address(new, old);
     match (node_port::possible(old), node_port::possible(new)) {
         (true, true) => keep_node_ports(new, old),
@@ -89,6 +90,15 @@ fn drop_node_ports(new: &mut Value, old: &Value) {
     if node_port::in_use([&*new]).is_subset(&node_port::in_use([old])) {
         ports(new).filter_map(Value::as_object_mut).for_each(|port| replace(port, "nodePort", None));
     }
+}
+
+pub(crate) fn prepare_create(object: &mut Value, _now: Timestamp) {
+    object["status"] = json!({"loadBalancer": {}});
+}
+
+/// Returns true if an EndpointSlice changed in a way that increments its generation.
+pub(crate) fn has_slice_changed(new: &Value, old: &Value) -> bool {
+    new["endpoints"] != old["endpoints"] || new["ports"] != old["ports"] || new["metadata"]["labels"] != old["metadata"]["labels"]
 }
 
 #[cfg(test)]

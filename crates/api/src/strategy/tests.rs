@@ -2,7 +2,7 @@
 #![allow(clippy::unwrap_used)]
 
 use super::*;
-use crate::kinds::by_kind;
+use crate::{admission::quota::WRITTEN_OFF, kinds::by_kind};
 
 fn kind(api_version: &str, name: &str) -> &'static Kind {
     by_kind(api_version, name).unwrap()

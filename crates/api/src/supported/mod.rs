@@ -10,7 +10,7 @@ mod tree;
 
 pub use rows::{CLAIM, HONOURED_JOB, HONOURED_POD, JOB, POD, SAFE_SYSCTLS, SERVICE, VOLUME};
 
-use crate::{kinds::Kind, pod::APP_ARMOR_OF_CONTAINER, status::FieldError};
+use crate::{kind::Kind, pod::APP_ARMOR_OF_CONTAINER, status::FieldError};
 use piecework_json::Value;
 use std::sync::LazyLock;
 use tree::Tree;
@@ -53,22 +53,43 @@ static OF_SERVICES: LazyLock<Tree> = LazyLock::new(|| Tree::of(SERVICE));
 
 /// What this version does not run of a Job, the Jobs of a CronJob, or a Pod; empty for other kinds.
 pub fn refusals(kind: &Kind, object: &Value) -> Vec<FieldError> {
-    let spec = &object["spec"];
-    let of_job = |job: &Value, path: &str| {
-        let mut errors = OF_JOBS.refusals(job, path);
-        errors.extend(OF_PODS.refusals(&job["template"]["spec"], &format!("{path}.template.spec")));
-        errors.extend(profiles_by_annotation(&job["template"], &format!("{path}.template.metadata")));
-        errors
-    };
-    match kind.kind {
-        "Job" => of_job(spec, "spec"),
-        "CronJob" => of_job(&spec["jobTemplate"]["spec"], "spec.jobTemplate.spec"),
-        "Pod" => refusals_of_pod(spec).into_iter().chain(profiles_by_annotation(object, "metadata")).collect(),
-        "PersistentVolumeClaim" => OF_CLAIMS.refusals(spec, "spec"),
-        "PersistentVolume" => OF_VOLUMES.refusals(spec, "spec"),
-        "Service" => OF_SERVICES.refusals(spec, "spec"),
-        _ => vec![],
-    }
+    (kind.strategy.check_supported)(object)
+}
+
+pub(crate) fn check_job(object: &Value) -> Vec<FieldError> {
+    check_job_spec(&object["spec"], "spec")
+}
+
+pub(crate) fn check_cron_job(object: &Value) -> Vec<FieldError> {
+    check_job_spec(&object["spec"]["jobTemplate"]["spec"], "spec.jobTemplate.spec")
+}
+
+pub(crate) fn check_pod(object: &Value) -> Vec<FieldError> {
+    refusals_of_pod(&object["spec"]).into_iter().chain(profiles_by_annotation(object, "metadata")).collect()
+}
+
+pub(crate) fn check_claim(object: &Value) -> Vec<FieldError> {
+    OF_CLAIMS.refusals(&object["spec"], "spec")
+}
+
+pub(crate) fn check_volume(object: &Value) -> Vec<FieldError> {
+    OF_VOLUMES.refusals(&object["spec"], "spec")
+}
+
+pub(crate) fn check_service(object: &Value) -> Vec<FieldError> {
+    OF_SERVICES.refusals(&object["spec"], "spec")
+}
+
+fn check_job_spec(spec: &Value, path: &str) -> Vec<FieldError> {
+    let mut errors = OF_JOBS.refusals(spec, path);
+    errors.extend(check_pod_template(&spec["template"], &format!("{path}.template")));
+    errors
+}
+
+fn check_pod_template(template: &Value, path: &str) -> Vec<FieldError> {
+    let mut errors = OF_PODS.refusals(&template["spec"], &format!("{path}.spec"));
+    errors.extend(profiles_by_annotation(template, &format!("{path}.metadata")));
+    errors
 }
 
 /// The same of a Pod's `spec` alone.

@@ -87,7 +87,7 @@ fn values_that_are_refused() {
 #[test]
 fn metadata_of_a_stored_object_can_always_change() {
     let kind = by_kind("v1", "Pod").unwrap();
-    let mut old = validation::samples::pod();
+    let mut old = validation::fixtures::pod();
     old["spec"]["hostUsers"] = json!(false);
     let mut new = old.clone();
     new["metadata"]["finalizers"] = json!([]);

@@ -10,17 +10,17 @@ mod job;
 mod node;
 mod pod;
 mod service;
-mod simple;
+pub(crate) mod simple;
 mod storage;
 
-use crate::{duration, events, kinds::Kind, openapi::descriptions};
+use crate::{
+    duration, events,
+    kind::{Column, Kind, NAME_COLUMN as NAME, Printer},
+    schema::descriptions,
+};
 use jiff::Timestamp;
 use piecework_json::{Value, json};
 
-/// What a column holds: (name, type, wide only, description). `DEFINITION#FIELD` stands for the text that is published about the field.
-type Column = (&'static str, &'static str, bool, &'static str);
-
-const NAME: Column = ("Name", "string", false, "io.k8s.apimachinery.pkg.apis.meta.v1.ObjectMeta#name");
 const AGE: Column = ("Age", "string", false, "io.k8s.apimachinery.pkg.apis.meta.v1.ObjectMeta#creationTimestamp");
 const CONTAINERS: Column = ("Containers", "string", true, "Names of each container in the template.");
 const IMAGES: Column = ("Images", "string", true, "Images referenced by each container in the template.");
@@ -29,24 +29,24 @@ const NONE: &str = "<none>";
 /// What is printed for a time that is not known.
 const UNKNOWN: &str = "<unknown>";
 
+pub(crate) const JOB: Printer = Printer::new(job::COLUMNS, job::cells);
+pub(crate) const CRON_JOB: Printer = Printer::new(cron_job::COLUMNS, cron_job::cells);
+pub(crate) const POD: Printer = Printer { columns: pod::COLUMNS, cells: pod::cells, conditions: pod::conditions };
+pub(crate) const EVENT: Printer = Printer::new(event::COLUMNS, event::cells);
+pub(crate) const NODE: Printer = Printer::new(node::COLUMNS, node::cells);
+pub(crate) const SERVICE: Printer = Printer::new(service::SERVICE, service::service);
+pub(crate) const ENDPOINTS: Printer = Printer::new(service::ENDPOINTS, service::endpoints);
+pub(crate) const ENDPOINT_SLICE: Printer = Printer::new(service::SLICE, service::slice);
+pub(crate) const CLAIM: Printer = Printer::new(storage::CLAIM, storage::claim);
+pub(crate) const VOLUME: Printer = Printer::new(storage::VOLUME, storage::volume);
+pub(crate) const STORAGE_CLASS: Printer = Printer::new(storage::CLASS, storage::class);
+pub(crate) const SIGNING_REQUEST: Printer = Printer::new(certificate_signing_request::COLUMNS, certificate_signing_request::cells);
+/// Prints an `events.k8s.io` Event like its core equivalent.
+pub(crate) const EVENTS_V1_EVENT: Printer = Printer::new(event::COLUMNS, |object, now| event::cells(&events::to_core(object.clone()), now));
+
 /// `columnDefinitions` of the kind.
 pub fn columns(kind: &Kind) -> Value {
-    let columns: &[Column] = match kind.kind {
-        "Job" => job::COLUMNS,
-        "CronJob" => cron_job::COLUMNS,
-        "Pod" => pod::COLUMNS,
-        "Event" => event::COLUMNS,
-        "Node" => node::COLUMNS,
-        "Service" => service::SERVICE,
-        "Endpoints" => service::ENDPOINTS,
-        "EndpointSlice" => service::SLICE,
-        "PersistentVolumeClaim" => storage::CLAIM,
-        "PersistentVolume" => storage::VOLUME,
-        "StorageClass" => storage::CLASS,
-        "CertificateSigningRequest" => certificate_signing_request::COLUMNS,
-        other => simple::columns(other),
-    };
-    Value::Array(columns.iter().map(definition).collect())
+    Value::Array(kind.strategy.printer.columns.iter().map(definition).collect())
 }
 
 fn definition((name, kind, wide, description): &Column) -> Value {
@@ -60,22 +60,8 @@ fn definition((name, kind, wide, description): &Column) -> Value {
 
 /// (cells, row conditions) of one object.
 pub fn row(kind: &Kind, object: &Value, now: Timestamp) -> (Vec<Value>, Option<Value>) {
-    match kind.kind {
-        "Job" => (job::cells(object, now), None),
-        "CronJob" => (cron_job::cells(object, now), None),
-        "Pod" => (pod::cells(object, now), pod::conditions(object)),
-        "Event" if kind.group == events::GROUP => (event::cells(&events::to_core(object.clone()), now), None),
-        "Event" => (event::cells(object, now), None),
-        "Node" => (node::cells(object, now), None),
-        "Service" => (service::service(object, now), None),
-        "Endpoints" => (service::endpoints(object, now), None),
-        "EndpointSlice" => (service::slice(object, now), None),
-        "PersistentVolumeClaim" => (storage::claim(object, now), None),
-        "PersistentVolume" => (storage::volume(object, now), None),
-        "StorageClass" => (storage::class(object, now), None),
-        "CertificateSigningRequest" => (certificate_signing_request::cells(object, now), None),
-        other => (simple::cells(other, object, now), None),
-    }
+    let printer = &kind.strategy.printer;
+    ((printer.cells)(object, now), (printer.conditions)(object))
 }
 
 fn instant(value: &Value) -> Option<Timestamp> {

@@ -1,115 +1,158 @@
-//! The kinds with few columns, and the default for any other (spec/api.md 5).
-//!
-//! In: the kind's name, an object, the time. Out: columns and cells. Never: a value of a Secret, only their number.
+//! Printers for kinds with few columns (spec/api.md 5). Secrets show only their number of keys.
 
-use super::{AGE, Column, NAME, containers, created, labels, text};
+use super::{AGE, NAME, Printer, containers, created, labels, text};
 use crate::meta;
 use jiff::Timestamp;
 use piecework_json::{Map, Text, Value, json};
 
-pub(super) fn columns(kind: &str) -> &'static [Column] {
-    match kind {
-        "Namespace" => &[NAME, ("Status", "string", false, "The status of the namespace"), AGE],
-        "ConfigMap" => &[NAME, ("Data", "string", false, "io.k8s.api.core.v1.ConfigMap#data"), AGE],
-        "Secret" => &[
-            NAME,
-            ("Type", "string", false, "io.k8s.api.core.v1.Secret#type"),
-            ("Data", "string", false, "io.k8s.api.core.v1.Secret#data"),
-            AGE,
-        ],
-        "ServiceAccount" => &[NAME, ("Secrets", "string", false, "io.k8s.api.core.v1.ServiceAccount#secrets"), AGE],
-        "PodTemplate" => &[
-            NAME,
-            ("Containers", "string", false, "Names of each container in the template."),
-            ("Images", "string", false, "Images referenced by each container in the template."),
-            ("Pod Labels", "string", false, "The labels for the pod template."),
-        ],
-        "PriorityClass" => &[
-            NAME,
-            ("Value", "integer", false, "io.k8s.api.scheduling.v1.PriorityClass#value"),
-            ("Global-Default", "boolean", false, "io.k8s.api.scheduling.v1.PriorityClass#globalDefault"),
-            AGE,
-            ("PreemptionPolicy", "string", false, "io.k8s.api.scheduling.v1.PriorityClass#preemptionPolicy"),
-        ],
-        "ResourceQuota" => &[
-            NAME,
-            ("Request", "string", false, "Request represents a minimum amount of cpu/memory that a container may consume."),
-            (
-                "Limit",
-                "string",
-                false,
-                "Limits control the maximum amount of cpu/memory that a container may use independent of contention on the node.",
-            ),
-            AGE,
-        ],
-        "PodDisruptionBudget" => &[
-            NAME,
-            ("Min Available", "string", false, "The minimum number of pods that must be available."),
-            ("Max Unavailable", "string", false, "The maximum number of pods that may be unavailable."),
-            ("Allowed Disruptions", "integer", false, "Calculated number of pods that may be disrupted at this time."),
-            AGE,
-        ],
-        "Lease" => &[NAME, ("Holder", "string", false, "io.k8s.api.coordination.v1.LeaseSpec#holderIdentity"), AGE],
-        "RoleBinding" => &[
-            NAME,
-            ("Role", "string", false, "io.k8s.api.rbac.v1.RoleBinding#roleRef"),
-            AGE,
-            ("Users", "string", true, "Users in the roleBinding"),
-            ("Groups", "string", true, "Groups in the roleBinding"),
-            ("ServiceAccounts", "string", true, "ServiceAccounts in the roleBinding"),
-        ],
-        "ClusterRoleBinding" => &[
-            NAME,
-            ("Role", "string", false, "io.k8s.api.rbac.v1.ClusterRoleBinding#roleRef"),
-            AGE,
-            ("Users", "string", true, "Users in the clusterRoleBinding"),
-            ("Groups", "string", true, "Groups in the clusterRoleBinding"),
-            ("ServiceAccounts", "string", true, "ServiceAccounts in the clusterRoleBinding"),
-        ],
-        _ => &[NAME, ("Created At", "date", false, "io.k8s.apimachinery.pkg.apis.meta.v1.ObjectMeta#creationTimestamp")],
-    }
+pub(crate) const NAMESPACE: Printer =
+    Printer::new(&[NAME, ("Status", "string", false, "The status of the namespace"), AGE], format_namespace);
+
+fn format_namespace(object: &Value, now: Timestamp) -> Vec<Value> {
+    vec![json!(meta::name(object)), object["status"]["phase"].clone(), created(object, now)]
 }
 
-pub(super) fn cells(kind: &str, object: &Value, now: Timestamp) -> Vec<Value> {
-    let name = json!(meta::name(object));
-    let size = |fields: &[&str]| -> Value {
-        let count: usize = fields.iter().map(|f| object[*f].as_object().map_or(0, Map::len)).sum();
-        json!(count)
+pub(crate) const CONFIG_MAP: Printer =
+    Printer::new(&[NAME, ("Data", "string", false, "io.k8s.api.core.v1.ConfigMap#data"), AGE], format_config_map);
+
+fn format_config_map(object: &Value, now: Timestamp) -> Vec<Value> {
+    vec![json!(meta::name(object)), count_keys(object, &["data", "binaryData"]), created(object, now)]
+}
+
+pub(crate) const SECRET: Printer = Printer::new(
+    &[NAME, ("Type", "string", false, "io.k8s.api.core.v1.Secret#type"), ("Data", "string", false, "io.k8s.api.core.v1.Secret#data"), AGE],
+    format_secret,
+);
+
+fn format_secret(object: &Value, now: Timestamp) -> Vec<Value> {
+    vec![json!(meta::name(object)), object["type"].clone(), count_keys(object, &["data"]), created(object, now)]
+}
+
+pub(crate) const SERVICE_ACCOUNT: Printer =
+    Printer::new(&[NAME, ("Secrets", "string", false, "io.k8s.api.core.v1.ServiceAccount#secrets"), AGE], format_service_account);
+
+fn format_service_account(object: &Value, now: Timestamp) -> Vec<Value> {
+    vec![json!(meta::name(object)), json!(object["secrets"].as_array().map_or(0, Vec::len)), created(object, now)]
+}
+
+pub(crate) const POD_TEMPLATE: Printer = Printer::new(
+    &[
+        NAME,
+        ("Containers", "string", false, "Names of each container in the template."),
+        ("Images", "string", false, "Images referenced by each container in the template."),
+        ("Pod Labels", "string", false, "The labels for the pod template."),
+    ],
+    format_pod_template,
+);
+
+fn format_pod_template(object: &Value, _now: Timestamp) -> Vec<Value> {
+    let (names, images) = containers(&object["template"]["spec"]);
+    vec![json!(meta::name(object)), json!(names), json!(images), json!(labels(&object["template"]["metadata"]["labels"]))]
+}
+
+pub(crate) const PRIORITY_CLASS: Printer = Printer::new(
+    &[
+        NAME,
+        ("Value", "integer", false, "io.k8s.api.scheduling.v1.PriorityClass#value"),
+        ("Global-Default", "boolean", false, "io.k8s.api.scheduling.v1.PriorityClass#globalDefault"),
+        AGE,
+        ("PreemptionPolicy", "string", false, "io.k8s.api.scheduling.v1.PriorityClass#preemptionPolicy"),
+    ],
+    format_priority_class,
+);
+
+fn format_priority_class(object: &Value, now: Timestamp) -> Vec<Value> {
+    let default = json!(object["globalDefault"] == true);
+    vec![json!(meta::name(object)), object["value"].clone(), default, created(object, now), object["preemptionPolicy"].clone()]
+}
+
+pub(crate) const RESOURCE_QUOTA: Printer = Printer::new(
+    &[
+        NAME,
+        ("Request", "string", false, "Request represents a minimum amount of cpu/memory that a container may consume."),
+        (
+            "Limit",
+            "string",
+            false,
+            "Limits control the maximum amount of cpu/memory that a container may use independent of contention on the node.",
+        ),
+        AGE,
+    ],
+    format_resource_quota,
+);
+
+fn format_resource_quota(object: &Value, now: Timestamp) -> Vec<Value> {
+    let (requests, limits) = quota(object);
+    vec![json!(meta::name(object)), json!(requests), json!(limits), created(object, now)]
+}
+
+pub(crate) const DISRUPTION_BUDGET: Printer = Printer::new(
+    &[
+        NAME,
+        ("Min Available", "string", false, "The minimum number of pods that must be available."),
+        ("Max Unavailable", "string", false, "The maximum number of pods that may be unavailable."),
+        ("Allowed Disruptions", "integer", false, "Calculated number of pods that may be disrupted at this time."),
+        AGE,
+    ],
+    format_disruption_budget,
+);
+
+fn format_disruption_budget(object: &Value, now: Timestamp) -> Vec<Value> {
+    let amount = |field: &str| match &object["spec"][field] {
+        Value::Null => json!("N/A"),
+        Value::String(text) => json!(text),
+        number => json!(number.to_string()),
     };
-    let age = created(object, now);
-    match kind {
-        "Namespace" => vec![name, object["status"]["phase"].clone(), age],
-        "ConfigMap" => vec![name, size(&["data", "binaryData"]), age],
-        "Secret" => vec![name, object["type"].clone(), size(&["data"]), age],
-        "ServiceAccount" => vec![name, json!(object["secrets"].as_array().map_or(0, Vec::len)), age],
-        "PodTemplate" => {
-            let (names, images) = containers(&object["template"]["spec"]);
-            vec![name, json!(names), json!(images), json!(labels(&object["template"]["metadata"]["labels"]))]
-        }
-        "PriorityClass" => {
-            let default = json!(object["globalDefault"] == true);
-            vec![name, object["value"].clone(), default, age, object["preemptionPolicy"].clone()]
-        }
-        "ResourceQuota" => {
-            let (requests, limits) = quota(object);
-            vec![name, json!(requests), json!(limits), age]
-        }
-        "PodDisruptionBudget" => {
-            let amount = |field: &str| match &object["spec"][field] {
-                Value::Null => json!("N/A"),
-                Value::String(text) => json!(text),
-                number => json!(number.to_string()),
-            };
-            let allowed = json!(object["status"]["disruptionsAllowed"].as_i64().unwrap_or(0));
-            vec![name, amount("minAvailable"), amount("maxUnavailable"), allowed, age]
-        }
-        "Lease" => vec![name, json!(text(&object["spec"]["holderIdentity"], "")), age],
-        "RoleBinding" | "ClusterRoleBinding" => {
-            let role = format!("{}/{}", text(&object["roleRef"]["kind"], ""), text(&object["roleRef"]["name"], ""));
-            vec![name, json!(role), age, subjects(object, "User"), subjects(object, "Group"), subjects(object, "ServiceAccount")]
-        }
-        _ => vec![name, object["metadata"]["creationTimestamp"].clone()],
-    }
+    let allowed = json!(object["status"]["disruptionsAllowed"].as_i64().unwrap_or(0));
+    vec![json!(meta::name(object)), amount("minAvailable"), amount("maxUnavailable"), allowed, created(object, now)]
+}
+
+pub(crate) const LEASE: Printer =
+    Printer::new(&[NAME, ("Holder", "string", false, "io.k8s.api.coordination.v1.LeaseSpec#holderIdentity"), AGE], format_lease);
+
+fn format_lease(object: &Value, now: Timestamp) -> Vec<Value> {
+    vec![json!(meta::name(object)), json!(text(&object["spec"]["holderIdentity"], "")), created(object, now)]
+}
+
+pub(crate) const ROLE_BINDING: Printer = Printer::new(
+    &[
+        NAME,
+        ("Role", "string", false, "io.k8s.api.rbac.v1.RoleBinding#roleRef"),
+        AGE,
+        ("Users", "string", true, "Users in the roleBinding"),
+        ("Groups", "string", true, "Groups in the roleBinding"),
+        ("ServiceAccounts", "string", true, "ServiceAccounts in the roleBinding"),
+    ],
+    format_role_binding,
+);
+
+pub(crate) const CLUSTER_ROLE_BINDING: Printer = Printer::new(
+    &[
+        NAME,
+        ("Role", "string", false, "io.k8s.api.rbac.v1.ClusterRoleBinding#roleRef"),
+        AGE,
+        ("Users", "string", true, "Users in the clusterRoleBinding"),
+        ("Groups", "string", true, "Groups in the clusterRoleBinding"),
+        ("ServiceAccounts", "string", true, "ServiceAccounts in the clusterRoleBinding"),
+    ],
+    format_role_binding,
+);
+
+fn format_role_binding(object: &Value, now: Timestamp) -> Vec<Value> {
+    let role = format!("{}/{}", text(&object["roleRef"]["kind"], ""), text(&object["roleRef"]["name"], ""));
+    vec![
+        json!(meta::name(object)),
+        json!(role),
+        created(object, now),
+        subjects(object, "User"),
+        subjects(object, "Group"),
+        subjects(object, "ServiceAccount"),
+    ]
+}
+
+fn count_keys(object: &Value, fields: &[&str]) -> Value {
+    let count: usize = fields.iter().map(|field| object[*field].as_object().map_or(0, Map::len)).sum();
+    json!(count)
 }
 
 /// Names of a binding's subjects of one kind, comma-joined.

@@ -2,9 +2,9 @@
 //!
 //! In: the new object and, on update, the stored one. Out: field errors. Never: the content of a value in an error.
 
-use super::{
+use super::meta::{
+    fields::{entries, present, text},
     metadata::IMMUTABLE,
-    read::{entries, present, text},
 };
 use crate::{names, status::FieldError};
 use base64::{Engine, engine::general_purpose::STANDARD as BASE64};

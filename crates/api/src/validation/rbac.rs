@@ -3,20 +3,20 @@
 //! In: the object (and the stored one). Out: field errors. Never: whether the writer may hand out what is written (that needs other
 //! objects).
 
-use super::{
+use super::meta::{
+    fields::{list, one_of, present, text},
     metadata,
-    read::{list, one_of, present, text},
 };
-use crate::{kinds::Kind, names, status::FieldError};
+use crate::{kind::Scope, names, status::FieldError};
 use piecework_json::Value;
 
 /// Group of roles, and of subjects that are no ServiceAccounts.
 pub const GROUP: &str = "rbac.authorization.k8s.io";
 
 /// A Role or ClusterRole.
-pub fn role(kind: &Kind, role: &Value, errors: &mut Vec<FieldError>) {
+pub fn role(scope: Scope, role: &Value, errors: &mut Vec<FieldError>) {
     for (index, rule) in list(role, "rules").iter().enumerate() {
-        policy(rule, kind.namespaced(), &format!("rules[{index}]"), errors);
+        policy(rule, scope == Scope::Namespaced, &format!("rules[{index}]"), errors);
     }
     if present(role, "aggregationRule") {
         let selectors = list(&role["aggregationRule"], "clusterRoleSelectors");
@@ -62,12 +62,12 @@ fn policy(rule: &Value, namespaced: bool, path: &str, errors: &mut Vec<FieldErro
 }
 
 /// A RoleBinding or ClusterRoleBinding.
-pub fn binding(kind: &Kind, new: &Value, old: Option<&Value>, errors: &mut Vec<FieldError>) {
+pub fn binding(scope: Scope, new: &Value, old: Option<&Value>, errors: &mut Vec<FieldError>) {
     let reference = &new["roleRef"];
     if text(reference, "apiGroup") != GROUP {
         errors.push(FieldError::not_supported("roleRef.apiGroup", text(reference, "apiGroup"), &[GROUP]));
     }
-    let kinds: &[&str] = if kind.namespaced() { &["Role", "ClusterRole"] } else { &["ClusterRole"] };
+    let kinds: &[&str] = if scope == Scope::Namespaced { &["Role", "ClusterRole"] } else { &["ClusterRole"] };
     match text(reference, "kind") {
         "" => errors.push(FieldError::not_supported("roleRef.kind", "", kinds)),
         _ => one_of(reference, "roleRef", "kind", kinds, errors),
@@ -77,7 +77,7 @@ pub fn binding(kind: &Kind, new: &Value, old: Option<&Value>, errors: &mut Vec<F
         name => errors.extend(names::path_segment(name).into_iter().map(|why| FieldError::invalid("roleRef.name", name, why))),
     }
     for (index, subject) in list(new, "subjects").iter().enumerate() {
-        self::subject(subject, kind.namespaced(), &format!("subjects[{index}]"), errors);
+        self::subject(subject, scope == Scope::Namespaced, &format!("subjects[{index}]"), errors);
     }
     if old.is_some_and(|old| old["roleRef"] != *reference) {
         errors.push(FieldError::invalid("roleRef", reference.clone(), "cannot change roleRef"));
@@ -116,8 +116,8 @@ fn subject(subject: &Value, namespaced: bool, path: &str, errors: &mut Vec<Field
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
-    use super::super::create;
     use super::*;
+    use crate::validation::create;
     use crate::{defaults, kinds};
     use piecework_json::json;
 
@@ -181,7 +181,7 @@ mod tests {
         let kind = kinds::by_kind("rbac.authorization.k8s.io/v1", "ClusterRoleBinding").unwrap();
         let of = |role: &str| json!({"metadata": {"name": "b"}, "roleRef": {"kind": "ClusterRole", "name": role, "apiGroup": GROUP}});
         let mut errors = vec![];
-        binding(kind, &of("b"), Some(&of("a")), &mut errors);
+        binding(kind.scope, &of("b"), Some(&of("a")), &mut errors);
         assert_eq!(errors.iter().map(|error| error.path.as_str()).collect::<Vec<_>>(), ["roleRef"]);
     }
 }

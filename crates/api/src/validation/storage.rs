@@ -3,9 +3,11 @@
 //! In: the object, on update also the stored one. Out: field errors. Never: a look at the other objects.
 
 use super::{
-    metadata::{self, IMMUTABLE},
-    placement,
-    read::{entries, list, one_of, present, shaped, text},
+    meta::{
+        fields::{entries, list, one_of, present, shaped, text},
+        metadata::{self, IMMUTABLE},
+    },
+    pod::placement,
 };
 use crate::{
     admission::storage_class::{OLD_CLASS, named},
@@ -125,7 +127,7 @@ pub fn volume(volume: &Value, old: Option<&Value>, errors: &mut Vec<FieldError>)
         errors.push(FieldError::required("spec.nodeAffinity", "Local volume requires node affinity"));
     }
     if present(spec, "hostPath") {
-        one_of(&spec["hostPath"], "spec.hostPath", "type", super::volume::HOST_PATH_TYPES, errors);
+        one_of(&spec["hostPath"], "spec.hostPath", "type", crate::validation::pod::volume::HOST_PATH_TYPES, errors);
     }
     if spec["persistentVolumeReclaimPolicy"] == "Recycle" && root(text(&spec["hostPath"], "path")) {
         errors.push(FieldError::forbidden("spec.persistentVolumeReclaimPolicy", "may not be 'recycle' for a hostPath mount of '/'"));
@@ -243,7 +245,7 @@ fn access_modes(spec: &Value, errors: &mut Vec<FieldError>) {
 
 fn positive(amount: &Value, path: &str, errors: &mut Vec<FieldError>) {
     match Quantity::parse(amount.as_str().unwrap_or_default()) {
-        Err(why) => errors.push(FieldError::invalid(path, amount.clone(), why)),
+        Err(why) => errors.push(FieldError::invalid(path, amount.clone(), why.to_string())),
         Ok(parsed) if parsed <= Quantity::default() => errors.push(FieldError::invalid(path, amount.clone(), "must be greater than zero")),
         Ok(_) => {}
     }

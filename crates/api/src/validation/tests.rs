@@ -2,9 +2,9 @@
 #![allow(clippy::unwrap_used)]
 
 use super::{
-    create, rules,
-    samples::{assert_errors, prepared, texts, with},
-    update,
+    create,
+    fixtures::{assert_errors, prepared, texts, with},
+    rules, update,
 };
 use crate::kinds::{by_kind, kinds};
 use piecework_json::{Value, json};
@@ -288,7 +288,7 @@ proptest! {
     fn never_panics(pointer in prop::sample::select(vec!["/spec", "/metadata", "/status", "/spec/template", "/spec/containers", "/spec/selector", "/data", "/spec/volumes"]),
                     value in prop::sample::select(vec![json!(null), json!(0), json!(""), json!([]), json!({}), json!([{}]), json!([null, 1]), json!({"a": null})])) {
         for kind in kinds() {
-            for base in [super::samples::job(), super::samples::pod()] {
+            for base in [super::fixtures::job(), super::fixtures::pod()] {
                 let object = with(base.clone(), &[(pointer, value.clone())]);
                 create(kind, &object);
                 update(kind, &object, &base);

@@ -15,7 +15,7 @@ pub(super) async fn complete(review: &Review<'_>, object: &mut Value) -> Outcome
     }
     let classes = super::all(review.state, "scheduling.k8s.io/v1", "PriorityClass", None).await?;
     let classes: Vec<&Value> = classes.iter().map(|class| &class.object).collect();
-    priority::complete(&classes, object).map_err(|why| Status::forbidden(review.kind, review.asked, &why).into())
+    priority::complete(&classes, object).map_err(|why| Status::forbidden(review.kind, review.asked, &why.to_string()).into())
 }
 
 /// Only one class can be the default; on update too.

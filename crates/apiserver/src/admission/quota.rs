@@ -46,7 +46,7 @@ pub(crate) async fn charge<'s>(state: &'s State, change: Change<'_>) -> Outcome<
         !is_itself(change, &quota.object) && share(change.old) != share(change.new)
     };
     let found = quotas(state, namespace).await?;
-    let refused = |why: String| Status::forbidden(change.kind, change.asked, &why);
+    let refused = |error: quota::QuotaError| Status::forbidden(change.kind, change.asked, &error.to_string());
     if let Some(new) = change.new {
         // A deadline that is added brings a Pod into another scope.
         let mut entered = found.iter().filter(|quota| change.old.is_none_or(|old| !quota::counts(&quota.object, change.kind, old)));

@@ -28,7 +28,7 @@ use piecework_client::{
     recorder::Recorder,
 };
 use piecework_reconcile::{
-    job::{Event as PlannedEvent, Plan, Settings, Stage, StatusWrite, conditions, known::BackoffRecord, template},
+    job::{Event as PlannedEvent, Plan, Settings, Stage, StatusWrite, conditions, memory::BackoffRecord, template},
     ownership::{self, ObjectRef},
 };
 use piecework_store::{EmbeddedOptions, EmbeddedStore};

@@ -82,7 +82,7 @@ mod tests {
     use k8s_openapi::api::batch::v1::Job;
     use piecework_reconcile::job::{
         backoff,
-        known::{EXPECTATION_TIMEOUT, LastFailure},
+        memory::{EXPECTATION_TIMEOUT, LastFailure},
     };
 
     #[test]

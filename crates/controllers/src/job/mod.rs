@@ -38,7 +38,7 @@ use piecework_client::{
 };
 use piecework_fairness::name;
 use piecework_reconcile::{
-    job::{OWN_MANAGER, Settings, conditions, known, reconcile},
+    job::{OWN_MANAGER, Settings, conditions, memory::facts, reconcile},
     label_selector,
     ownership::{self, TRACKING_FINALIZER},
 };
@@ -248,7 +248,7 @@ fn watch_pods(
             observe::pod_changed(&metrics, old.map(Arc::as_ref), new.map(Arc::as_ref));
         }
         for owner in owners.into_iter().filter(|owner| owner.kind == "Job") {
-            memory.learn_all(&owner.uid, known::facts(old.map(Arc::as_ref), new.map(Arc::as_ref), now));
+            memory.learn_all(&owner.uid, facts(old.map(Arc::as_ref), new.map(Arc::as_ref), now));
             let namespace = delta.object().metadata.namespace.as_deref().unwrap_or_default();
             let key = format!("{namespace}/{}", owner.name);
             if let Some(job) = jobs.get(&key).filter(|job| ownership::uid(&job.metadata) == owner.uid) {

@@ -106,11 +106,11 @@ fn least(text: &str) -> Result<Option<(Least, String)>, String> {
         let none = share == Quantity::default() || share == Quantity::from_value(100);
         return Ok((!none).then(|| (Least::Percent(share.nano), text.to_owned())));
     }
-    let quantity = Quantity::parse(text)?;
+    let quantity = Quantity::parse(text).map_err(|error| error.to_string())?;
     if quantity.negative() {
         return Err(format!("{text:?} is negative"));
     }
-    Ok(Some((Least::Amount(quantity.value()), canonical(text)?)))
+    Ok(Some((Least::Amount(quantity.value()), canonical(text).map_err(|error| error.to_string())?)))
 }
 
 impl fmt::Display for Thresholds {

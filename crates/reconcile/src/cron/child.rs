@@ -2,7 +2,7 @@
 //!
 //! In: the CronJob, a planned time. Out: a Job whose name is the lock against a second one. Never: a change of the template.
 
-use super::{history, planned::Times};
+use super::{history, schedule::Times};
 use crate::{job::indexed, ownership};
 use jiff::{Timestamp, tz::TimeZone};
 use k8s_openapi::{

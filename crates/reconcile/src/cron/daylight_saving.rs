@@ -3,7 +3,7 @@
 
 use super::{
     Event, annotation,
-    planned::{AffectedTime, ClockChange, Times},
+    schedule::{AffectedTime, ClockChange, Times},
 };
 use jiff::Timestamp;
 use k8s_openapi::api::batch::v1::CronJob;

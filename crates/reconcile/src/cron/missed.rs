@@ -2,7 +2,7 @@
 //!
 //! In: all planned times, since when they count, the time. Out: the run to do. Never: whether it may run (concurrency is decided later).
 
-use super::planned::Times;
+use super::schedule::Times;
 use jiff::{SignedDuration, Timestamp};
 
 /// More missed runs than this are told (spec/jobs.md, appendix B).

@@ -9,16 +9,16 @@ pub mod edit;
 pub mod history;
 pub mod missed;
 pub mod plan;
-pub mod planned;
+pub mod schedule;
 
 #[cfg(test)]
 mod daylight_saving_tests;
 #[cfg(test)]
-mod laws_tests;
-#[cfg(test)]
-mod planned_tests;
+mod invariant_tests;
 #[cfg(test)]
 mod scenario_tests;
+#[cfg(test)]
+mod schedule_tests;
 
 use crate::ownership::{self, ObjectRef};
 use jiff::{SignedDuration, Timestamp, tz::TimeZone};
@@ -32,7 +32,7 @@ use k8s_openapi::{
 use missed::{Due, MANY_MISSED};
 use piecework_api::cron::{self, Schedule};
 pub use plan::{Event, Plan, Stage, Start};
-use planned::Times;
+use schedule::Times;
 use std::{collections::BTreeSet, sync::Arc};
 
 /// A sync comes this long after the planned time, so that it is not before it (spec/jobs.md 7.3).

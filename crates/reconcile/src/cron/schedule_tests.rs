@@ -3,7 +3,7 @@
 
 use super::{
     missed::{Due, due},
-    planned::Times,
+    schedule::Times,
 };
 use jiff::{SignedDuration, Timestamp, ToSpan, tz::TimeZone};
 use piecework_api::cron::{find_zone, parse};

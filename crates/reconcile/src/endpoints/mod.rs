@@ -366,5 +366,4 @@ fn subset_port((name, protocol, port, app): &(String, String, Option<i32>, Optio
 }
 
 #[cfg(test)]
-#[path = "endpoints_tests.rs"]
 mod tests;

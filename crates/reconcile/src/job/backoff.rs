@@ -4,10 +4,10 @@
 //! Never: a delay above the cap, or a longer one because of a Pod that is being deleted.
 //!
 //! Reset: a success sets the count to the failures that finished strictly after it in the same sync; a deletion by somebody else sets it to
-//! zero unless another Pod failed in the 10 s before (`known::RESET_WINDOW`).
+//! zero unless another Pod failed in the 10 s before (`memory::RESET_WINDOW`).
 
 use super::{
-    known::{BackoffRecord, LastFailure, Settings},
+    memory::{BackoffRecord, LastFailure, Settings},
     pods,
 };
 use crate::ownership;
@@ -88,7 +88,7 @@ mod tests {
 
     #[test]
     fn a_node_whose_clock_is_ahead_delays_nothing() {
-        let mut world = crate::job::world::World::job(|spec| (spec.parallelism, spec.completions) = (Some(2), Some(3)));
+        let mut world = crate::job::test_cluster::World::job(|spec| (spec.parallelism, spec.completions) = (Some(2), Some(3)));
         world.settle();
         world.advance(3600);
         for (uid, code) in world.active().iter().zip([0, 1]) {
@@ -128,8 +128,8 @@ mod tests {
     /// The curve holds for the Job that carries it, in the middle of its life too.
     #[test]
     fn a_job_waits_as_its_annotations_say() {
-        let mut world = crate::job::world::World::job(|spec| spec.backoff_limit = Some(20));
-        let annotate = |world: &mut crate::job::world::World, name: &str, text: &str| {
+        let mut world = crate::job::test_cluster::World::job(|spec| spec.backoff_limit = Some(20));
+        let annotate = |world: &mut crate::job::test_cluster::World, name: &str, text: &str| {
             world.job.metadata.annotations.get_or_insert_default().insert(name.into(), text.into());
             world.touch_job();
         };

@@ -4,8 +4,8 @@
 //! controller owns.
 
 use super::{
-    known::Known,
-    member::{self, Member},
+    memory::Known,
+    pod_summary::{self, Member},
 };
 use crate::{
     label_selector,
@@ -59,6 +59,6 @@ pub fn claim<'a>(job: &Job, spec: &JobSpec, pods: &'a [Arc<Pod>], known: &Known)
 }
 
 fn references(mut pods: Vec<&Pod>) -> Vec<ObjectRef> {
-    pods.sort_unstable_by_key(|pod| member::order(pod));
+    pods.sort_unstable_by_key(|pod| pod_summary::order(pod));
     pods.into_iter().map(|pod| ObjectRef::of(&pod.metadata)).collect()
 }

@@ -8,8 +8,8 @@
 
 use super::{
     Known,
-    member::{Member, State},
-    seen::Seen,
+    pod_summary::{Member, State},
+    snapshot::Seen,
 };
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::batch::v1::JobStatus;
@@ -49,7 +49,7 @@ fn is_refused(known: &Known) -> bool {
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests {
-    use super::super::{Stage, world::World};
+    use super::super::{Stage, test_cluster::World};
     use super::*;
     use k8s_openapi::api::batch::v1::JobSpec;
 

@@ -6,8 +6,8 @@
 use super::{
     failure_policy::{self, Verdict},
     indexed::Progress,
-    member::{Member, State},
     outcome::Outcome,
+    pod_summary::{Member, State},
     pods,
 };
 use crate::ownership::ObjectRef;

@@ -4,9 +4,9 @@
 
 use super::{
     indexed,
-    manage::Creations,
-    member::Member,
     per_index::{self, Failures},
+    pod_summary::Member,
+    scaling::Creations,
     template,
 };
 use k8s_openapi::api::{batch::v1::Job, core::v1::Pod};

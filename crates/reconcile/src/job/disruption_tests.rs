@@ -1,7 +1,7 @@
 //! A disruption that the failure policy ignores costs neither retries nor time (spec/jobs.md 4.7).
 #![allow(clippy::unwrap_used)]
 
-use super::world::World;
+use super::test_cluster::World;
 use serde_json::{Value, json};
 
 /// A NonIndexed Job, an Indexed Job and one with a limit per index. Each allows two failures.

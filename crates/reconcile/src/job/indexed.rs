@@ -5,8 +5,9 @@
 
 use super::{
     index_set::IndexSet,
-    member::{Member, State},
-    per_index, pods, template,
+    per_index,
+    pod_summary::{Member, State},
+    pods, template,
 };
 use k8s_openapi::api::{
     batch::v1::{Job, JobSpec, JobStatus},
@@ -143,7 +144,7 @@ fn give_variable(container: &mut Container) {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
-    use crate::job::{known::Known, world::World};
+    use crate::job::{memory::Known, test_cluster::World};
 
     fn progress(limit: i32, completed: &str, failed: &str) -> Progress {
         Progress { limit, completed: IndexSet::parse(completed, limit), failed: IndexSet::parse(failed, limit), per_index: true }

@@ -2,7 +2,7 @@
 
 #![allow(clippy::unwrap_used)]
 
-use super::{index_audit::index_of, world::World, *};
+use super::{index_audit::index_of, test_cluster::World, *};
 use crate::ownership;
 use crate::ownership::TRACKING_FINALIZER;
 use k8s_openapi::api::batch::v1::JobSpec;

@@ -3,7 +3,7 @@
 
 #![allow(clippy::unwrap_used)]
 
-use super::{world::World, *};
+use super::{test_cluster::World, *};
 use crate::ownership;
 use k8s_openapi::api::batch::v1::{SuccessPolicy, SuccessPolicyRule};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;

@@ -12,16 +12,16 @@ pub mod creation;
 pub mod failure_policy;
 pub mod index_set;
 pub mod indexed;
-pub mod known;
-pub mod manage;
-pub mod member;
+pub mod memory;
 pub mod orphan;
 pub mod outcome;
 pub mod per_index;
 pub mod plan;
+pub mod pod_summary;
 pub mod pods;
 pub mod replacement;
-mod seen;
+pub mod scaling;
+mod snapshot;
 pub mod status;
 pub mod success_policy;
 pub mod supported;
@@ -32,23 +32,23 @@ pub mod template;
 #[cfg(test)]
 mod disruption_tests;
 #[cfg(test)]
-mod ends_tests;
-#[cfg(test)]
 mod index_audit;
 #[cfg(test)]
 mod indexed_scenario_tests;
 #[cfg(test)]
-mod laws_tests;
+mod invariant_tests;
 #[cfg(test)]
 mod parallelism_tests;
 #[cfg(test)]
+mod pod_termination_tests;
+#[cfg(test)]
 mod scenario_tests;
 #[cfg(test)]
-mod world;
+mod test_cluster;
 
 use jiff::Timestamp;
 use k8s_openapi::api::{batch::v1::Job, core::v1::Pod};
-pub use known::{Fact, Known, Settings};
+pub use memory::{Fact, Known, Settings};
 pub use plan::{Event, Plan, Problem, Stage, StatusWrite};
 use std::sync::Arc;
 use sync::Sync;

@@ -3,7 +3,7 @@
 //! In: a Pod, the Job it refers to (if it exists), and the other Jobs of its namespace. Out: whether the finalizer may go. Never: touches a
 //! Pod of a live Job.
 
-use super::{conditions, known::Settings, managed};
+use super::{conditions, managed, memory::Settings};
 use crate::{
     label_selector,
     ownership::{self, TRACKING_FINALIZER},
@@ -36,7 +36,7 @@ pub fn strip<'a>(pod: &Pod, job: Option<&Job>, others: impl IntoIterator<Item = 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::job::world::{self, World};
+    use crate::job::test_cluster::{self, World};
 
     #[test]
     fn only_pods_nobody_counts() {
@@ -62,7 +62,7 @@ mod tests {
         assert!(strip(&pod, None, [&finished], &settings), "an orphan");
         pod.metadata.deletion_timestamp = Some(k8s_openapi::apimachinery::pkg::apis::meta::v1::Time(world.now));
         assert!(strip(&pod, None, [job], &settings), "on its way out");
-        pod = world::adopted(job, &pod);
+        pod = test_cluster::adopted(job, &pod);
         pod.metadata.finalizers = None;
         assert!(!strip(&pod, None, [], &settings), "has no finalizer");
     }

@@ -7,7 +7,7 @@ use super::{
     conditions,
     failure_policy::{self, Verdict},
     indexed::Progress,
-    member::{Member, State},
+    pod_summary::{Member, State},
     pods, success_policy, suspend,
 };
 use jiff::{SignedDuration, Timestamp};

@@ -3,7 +3,7 @@
 
 #![allow(clippy::unwrap_used)]
 
-use super::{world::World, *};
+use super::{test_cluster::World, *};
 use jiff::SignedDuration;
 
 #[test]
@@ -120,7 +120,7 @@ fn large_pods_are_created_a_few_at_a_time() {
     for (mode, parts, first) in [("NonIndexed", 4, 3), ("Indexed", 4, 3), ("Indexed", 1, 1)] {
         let mut world = World::job(|spec| {
             (spec.completions, spec.parallelism, spec.completion_mode) = (Some(5), Some(5), Some(mode.into()));
-            spec.template.spec.as_mut().unwrap().hostname = Some("x".repeat(manage::TEMPLATE_BYTES_PER_SYNC / parts));
+            spec.template.spec.as_mut().unwrap().hostname = Some("x".repeat(scaling::TEMPLATE_BYTES_PER_SYNC / parts));
         });
         let plan = world.plan();
         world.apply(&plan, usize::MAX);

@@ -8,8 +8,8 @@ use super::{
     failure_policy::{self, Verdict},
     index_set::IndexSet,
     indexed::Progress,
-    known::Settings,
-    member::{Member, State},
+    memory::Settings,
+    pod_summary::{Member, State},
     pods,
 };
 use jiff::Timestamp;

@@ -6,7 +6,7 @@
 //! The applier stops at the first stage that fails, and the next reconciliation carries on. `CreatePods` must not depend on
 //! `RemoveFinalizers` or on a status after it: it is also applied when that is refused for good.
 
-use super::known::BackoffRecord;
+use super::memory::BackoffRecord;
 use crate::ownership::ObjectRef;
 use jiff::Timestamp;
 use k8s_openapi::api::{batch::v1::JobStatus, core::v1::Pod};

@@ -4,7 +4,7 @@
 //! and a sync looks through all of them more than once: it looks at members, and only at those Pods again that it acts on. Never: a
 //! decision about the Job.
 
-use super::{indexed, known::Known, pods, replacement};
+use super::{indexed, memory::Known, pods, replacement};
 use crate::ownership::{self, ObjectRef, TRACKING_FINALIZER};
 use jiff::Timestamp;
 use k8s_openapi::api::{batch::v1::JobSpec, core::v1::Pod};

@@ -5,7 +5,7 @@
 //! failure.
 #![allow(clippy::unwrap_used)]
 
-use super::{world::World, *};
+use super::{test_cluster::World, *};
 use k8s_openapi::api::batch::v1::JobSpec;
 use proptest::prelude::*;
 use serde_json::json;

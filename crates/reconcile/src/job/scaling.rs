@@ -7,9 +7,10 @@ use super::{
     backoff,
     index_set::IndexSet,
     indexed::{self, Progress},
-    known::{BackoffRecord, Settings},
-    member::Member,
-    per_index, pods, replacement, suspend,
+    memory::{BackoffRecord, Settings},
+    per_index,
+    pod_summary::Member,
+    pods, replacement, suspend,
 };
 use jiff::Timestamp;
 use k8s_openapi::api::{batch::v1::JobSpec, core::v1::Pod};
@@ -172,7 +173,7 @@ fn removal_rank<'a>(member: &Member<'a>) -> impl Ord + use<'a> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{job::known::Known, ownership::TRACKING_FINALIZER};
+    use crate::{job::memory::Known, ownership::TRACKING_FINALIZER};
     use k8s_openapi::api::core::v1::PodStatus;
 
     #[test]

@@ -2,7 +2,7 @@
 
 #![allow(clippy::unwrap_used)]
 
-use super::{world::World, *};
+use super::{test_cluster::World, *};
 use crate::ownership;
 use crate::ownership::TRACKING_FINALIZER;
 use jiff::SignedDuration;

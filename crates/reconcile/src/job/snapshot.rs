@@ -7,9 +7,10 @@ use super::{
     failure_policy::{self, Verdict},
     index_set::IndexSet,
     indexed::{self, Progress},
-    known::BackoffRecord,
-    member::{self, Member, State},
-    outcome, per_index, pods,
+    memory::BackoffRecord,
+    outcome, per_index,
+    pod_summary::{self, Member, State},
+    pods,
     sync::Sync,
 };
 use crate::ownership;
@@ -40,7 +41,7 @@ impl<'a> Seen<'a> {
         let in_state = |state| -> Vec<Member<'a>> { sync.mine.iter().copied().filter(|member| member.state == state).collect() };
         let (active, terminating) = (in_state(State::Active), in_state(State::Terminating));
         let held = tally.held();
-        let uncounted = member::in_order(sync.mine.iter().copied().filter(Member::uncounted));
+        let uncounted = pod_summary::in_order(sync.mine.iter().copied().filter(Member::uncounted));
         let ending = outcome::decided(&sync.status).is_some();
         let progress = tally.progress.as_ref().map(|stored| stored.with_pods(sync.spec, &uncounted, &tally.uncounted_failed, ending));
         let fresh = uncounted.iter().filter(|member| !held.contains(member.uid) && (progress.is_none() || member.index.is_some()));
@@ -80,7 +81,7 @@ impl<'a> Seen<'a> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::{Stage, world::World};
+    use super::super::{Stage, test_cluster::World};
 
     #[test]
     fn an_ignored_failure_whose_finalizer_stays_is_one_failure() {

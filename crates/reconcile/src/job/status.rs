@@ -2,7 +2,7 @@
 //!
 //! In: the stored status, the next one. Out: status writes in a plan. Never: a write that would change nothing.
 
-use super::{known::BackoffRecord, plan::Plan};
+use super::{memory::BackoffRecord, plan::Plan};
 use k8s_openapi::api::batch::v1::{JobStatus, UncountedTerminatedPods};
 
 /// What will be stored once the stages planned so far are applied.

@@ -7,10 +7,11 @@
 use super::{
     Known, Plan, Stage, backoff, coalescing, count,
     count::Tally,
-    creation, manage,
-    member::{self, Member, State},
+    creation,
     outcome::{self, Outcome},
-    seen::Seen,
+    pod_summary::{self, Member, State},
+    scaling,
+    snapshot::Seen,
     status::{self, Written},
     suspend,
 };
@@ -133,7 +134,7 @@ impl<'a> Sync<'a> {
             }
             self.written.change(&mut self.plan, &decided, &self.known.backoff, false);
         }
-        self.delete(&member::in_order(seen.active.iter().copied()), false);
+        self.delete(&pod_summary::in_order(seen.active.iter().copied()), false);
         Course { outcome: Some(outcome), ..Course::default() }
     }
 
@@ -162,12 +163,12 @@ impl<'a> Sync<'a> {
     /// The right number of Pods.
     fn scale(&mut self, seen: &Seen<'a>) -> Course {
         let settings = backoff::settings_of(self.job, &self.known.settings);
-        let changes = manage::manage(&manage::Situation {
+        let changes = scaling::manage(&scaling::Situation {
             spec: self.spec,
             active: &seen.active,
             terminating: &seen.terminating,
             succeeded: seen.succeeded,
-            indexes: seen.progress.as_ref().map(|progress| manage::Indexes {
+            indexes: seen.progress.as_ref().map(|progress| scaling::Indexes {
                 progress,
                 active: &seen.active_indexes,
                 waiting: seen.waiting.as_ref(),
@@ -205,7 +206,7 @@ impl<'a> Sync<'a> {
         }
         // All of them once the Job ends; before, those that have ended, but for the ones whose count a replacement is to take over (4.9.2).
         let free = if self.deleting || course.outcome.is_some() {
-            member::in_order(self.mine.iter().copied().filter(tracked))
+            pod_summary::in_order(self.mine.iter().copied().filter(tracked))
         } else {
             let waiting: BTreeSet<&str> = seen.waiting.iter().flatten().map(|(_, pod)| ownership::uid(&pod.metadata)).collect();
             seen.uncounted.iter().copied().filter(|member| !waiting.contains(member.uid)).collect()
@@ -269,7 +270,7 @@ impl<'a> Sync<'a> {
         self.live.active -= victims.len();
         self.live.ready -= victims.iter().filter(|member| member.ready).count();
         self.live.terminating += victims.len();
-        self.plan.stages.push(Stage::DeletePods { pods: member::references(victims), uncounted });
+        self.plan.stages.push(Stage::DeletePods { pods: pod_summary::references(victims), uncounted });
     }
 
     fn live_numbers(&mut self) {

@@ -206,7 +206,7 @@ impl World {
                 }
             }
             Stage::DeletePods { pods, uncounted } => {
-                assert!(pods.len() <= manage::PODS_PER_SYNC || !uncounted);
+                assert!(pods.len() <= scaling::PODS_PER_SYNC || !uncounted);
                 for pod in pods {
                     if *uncounted {
                         let seen = |found: &Pod| found.metadata.resource_version.as_deref() == Some(&pod.resource_version);
@@ -249,7 +249,7 @@ impl World {
             }
             Stage::CreatePods(list) => {
                 let parallelism = self.cached_job.spec.as_ref().unwrap().parallelism.unwrap();
-                assert!(list.len() <= manage::PODS_PER_SYNC);
+                assert!(list.len() <= scaling::PODS_PER_SYNC);
                 assert!(self.active().len() + list.len() <= parallelism as usize, "more Pods than parallelism");
                 self.known.learn(Fact::CreationsAsked { count: list.len() as u32, at: self.now });
                 for pod in list {
@@ -447,7 +447,7 @@ impl World {
         for _ in 0..pod_changes {
             let Some((uid, new)) = self.pod_changes.pop_front() else { break };
             let old = self.cached_pods.get(&uid);
-            for fact in known::facts(old, new.as_ref(), self.now) {
+            for fact in memory::facts(old, new.as_ref(), self.now) {
                 self.known.learn(fact);
             }
             match new {

@@ -294,5 +294,4 @@ fn came(pod: &Pod) -> Timestamp {
 }
 
 #[cfg(test)]
-#[path = "node_tests.rs"]
 mod tests;

@@ -152,7 +152,7 @@ impl Claims {
     ///
     /// # Errors
     /// Why the node cannot be the one.
-    pub fn find(&self, pod: &Pod, node: &Node, taken: &BTreeSet<String>) -> Result<Vec<Choice>, &'static str> {
+    pub(crate) fn find(&self, pod: &Pod, node: &Node, taken: &BTreeSet<String>) -> Result<Vec<Choice>, &'static str> {
         let mut open: Vec<&Arc<PersistentVolumeClaim>> = Vec::new();
         for claim in names(pod).filter_map(|name| self.get(pod, &name)) {
             if let Some(name) = volume_name(claim) {
@@ -219,5 +219,4 @@ fn phase(claim: &PersistentVolumeClaim) -> Option<&str> {
 }
 
 #[cfg(test)]
-#[path = "claims_tests.rs"]
 mod tests;

@@ -7,7 +7,7 @@ use super::{
     pod_resources::{Amounts, amounts, effective},
     quota::print,
 };
-use crate::{kinds::Kind, quantity::Quantity};
+use crate::{kind::Kind, quantity::Quantity};
 use piecework_json::{Text, Value, json};
 
 /// Tells what was filled in.
@@ -67,31 +67,7 @@ pub fn violations(ranges: &[&Value], kind: &Kind, object: &Value) -> Vec<String>
 fn broken(range: &Value, kind: &Kind, object: &Value) -> Vec<String> {
     let mut found = Vec::new();
     for item in range["spec"]["limits"].as_array().into_iter().flatten() {
-        match (kind.group, kind.kind, item["type"].as_str()) {
-            ("", "Pod", Some("Container")) => {
-                for container in
-                    ["containers", "initContainers"].iter().flat_map(|field| object["spec"][field].as_array().into_iter().flatten())
-                {
-                    let resources = &container["resources"];
-                    check(item, "Container", &amounts(&resources["requests"]), &amounts(&resources["limits"]), &mut found);
-                }
-            }
-            ("", "Pod", Some("Pod")) => {
-                check(item, "Pod", &effective(&object["spec"], "requests"), &effective(&object["spec"], "limits"), &mut found);
-            }
-            ("", "PersistentVolumeClaim", Some("PersistentVolumeClaim")) => {
-                let requests = amounts(&object["spec"]["resources"]["requests"]);
-                check(&json!({"min": item["min"]}), "PersistentVolumeClaim", &requests, &Amounts::new(), &mut found);
-                // Limits of a claim mean nothing.
-                let most = amounts(&item["max"]).into_iter().filter_map(|(name, maximum)| {
-                    let bound = Bound { word: "maximum", what: "PersistentVolumeClaim", name: &name, text: shown(item, "max", &name) };
-                    let Some(request) = requests.get(&name) else { return Some(bound.not_said("request")) };
-                    (*request > maximum).then(|| bound.broken("request", *request))
-                });
-                found.extend(most);
-            }
-            _ => {}
-        }
+        (kind.strategy.check_limit_range)(item, object, &mut found);
     }
     let mut once: Vec<String> = Vec::new();
     for text in found {
@@ -100,6 +76,34 @@ fn broken(range: &Value, kind: &Kind, object: &Value) -> Vec<String> {
         }
     }
     once
+}
+
+/// Checks a Pod against one entry of a LimitRange.
+pub(crate) fn check_pod(item: &Value, object: &Value, violations: &mut Vec<String>) {
+    if item["type"] == "Container" {
+        for container in ["containers", "initContainers"].iter().flat_map(|field| object["spec"][field].as_array().into_iter().flatten()) {
+            let resources = &container["resources"];
+            check(item, "Container", &amounts(&resources["requests"]), &amounts(&resources["limits"]), violations);
+        }
+    } else if item["type"] == "Pod" {
+        check(item, "Pod", &effective(&object["spec"], "requests"), &effective(&object["spec"], "limits"), violations);
+    }
+}
+
+/// Checks a PersistentVolumeClaim against one entry of a LimitRange.
+pub(crate) fn check_claim(item: &Value, object: &Value, violations: &mut Vec<String>) {
+    if item["type"] != "PersistentVolumeClaim" {
+        return;
+    }
+    let requests = amounts(&object["spec"]["resources"]["requests"]);
+    check(&json!({"min": item["min"]}), "PersistentVolumeClaim", &requests, &Amounts::new(), violations);
+    // Limits of a claim mean nothing.
+    let most = amounts(&item["max"]).into_iter().filter_map(|(name, maximum)| {
+        let bound = Bound { word: "maximum", what: "PersistentVolumeClaim", name: &name, text: shown(item, "max", &name) };
+        let Some(request) = requests.get(&name) else { return Some(bound.not_said("request")) };
+        (*request > maximum).then(|| bound.broken("request", *request))
+    });
+    violations.extend(most);
 }
 
 fn shown<'a>(item: &'a Value, list: &str, name: &str) -> &'a str {
@@ -181,5 +185,4 @@ fn exceeds(limit: Quantity, request: Quantity, ratio: Quantity) -> bool {
 }
 
 #[cfg(test)]
-#[path = "limit_range_tests.rs"]
 mod tests;

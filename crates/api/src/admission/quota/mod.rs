@@ -5,7 +5,7 @@
 
 use super::pod_resources::{self, Amounts};
 use crate::{
-    kinds::Kind,
+    kind::{Kind, QuotaEvaluator},
     meta,
     quality_of_service::QualityOfService,
     quantity::{self, Quantity},
@@ -23,21 +23,37 @@ pub const WRITTEN_OFF: &str = "piecework.dev/written-off";
 /// Pods that a quota writes off at the same time: their UIDs must fit into an annotation.
 pub const MAX_WRITTEN_OFF: usize = 4000;
 
+pub(crate) const CLAIM: QuotaEvaluator = QuotaEvaluator {
+    add_usage: add_claim_usage,
+    is_measured: |name| name == "requests.storage" || name.contains(".storageclass.storage.k8s.io/"),
+    has_pod_scopes: false,
+};
+pub(crate) const SERVICE: QuotaEvaluator =
+    QuotaEvaluator { add_usage: add_service_usage, is_measured: |name| name.starts_with("services."), has_pod_scopes: false };
+pub(crate) const POD: QuotaEvaluator = QuotaEvaluator {
+    add_usage: add_pod_usage,
+    is_measured: |name| !name.starts_with("count/") && !PLAIN_COUNTS.contains(&name),
+    has_pod_scopes: true,
+};
+
+/// The reason a ResourceQuota rejects a write.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum QuotaError {
+    /// The write would exceed a hard limit. Amounts are comma-separated `resource=quantity` pairs.
+    #[error("exceeded quota: {quota}, requested: {requested}, used: {used}, limited: {limited}")]
+    Exceeded { quota: String, requested: String, used: String, limited: String },
+    /// Containers omit a request or limit that the quota restricts.
+    #[error("failed quota: {quota}: must specify {}", .missing.join("; "))]
+    MissingResources { quota: String, missing: Vec<String> },
+}
+
 /// Everything that the object uses, by the names that quotas know.
 pub fn usage(kind: &Kind, object: &Value) -> Amounts {
     let mut used = Amounts::from([(format!("count/{}", kind.qualified_resource()), one())]);
-    if !kind.group.is_empty() {
-        return used;
-    }
-    if PLAIN_COUNTS.contains(&kind.plural) {
+    if kind.group.is_empty() && PLAIN_COUNTS.contains(&kind.plural) {
         used.insert(kind.plural.to_owned(), one());
     }
-    match kind.kind {
-        "Pod" => pod(object, &mut used),
-        "Service" => service(&object["spec"], &mut used),
-        "PersistentVolumeClaim" => claim(object, &mut used),
-        _ => {}
-    }
+    (kind.strategy.quota.add_usage)(object, &mut used);
     used
 }
 
@@ -46,7 +62,7 @@ fn one() -> Quantity {
 }
 
 /// A Pod that has ended uses nothing but its own name.
-fn pod(pod: &Value, used: &mut Amounts) {
+fn add_pod_usage(pod: &Value, used: &mut Amounts) {
     if crate::pod::says_ended(pod) {
         return;
     }
@@ -62,7 +78,8 @@ fn pod(pod: &Value, used: &mut Amounts) {
     }
 }
 
-fn service(spec: &Value, used: &mut Amounts) {
+fn add_service_usage(service: &Value, used: &mut Amounts) {
+    let spec = &service["spec"];
     let ports = spec["ports"].as_array().into_iter().flatten();
     let node_ports = match spec["type"].as_str() {
         // It still gets those that it names.
@@ -76,7 +93,7 @@ fn service(spec: &Value, used: &mut Amounts) {
     }
 }
 
-fn claim(claim: &Value, used: &mut Amounts) {
+fn add_claim_usage(claim: &Value, used: &mut Amounts) {
     let storage = pod_resources::amounts(&claim["spec"]["resources"]["requests"]).get("storage").copied().unwrap_or_default();
     // Whole bytes: a quota with a part of one would not be valid any more.
     let storage = Quantity::from_value(storage.value());
@@ -94,7 +111,7 @@ pub fn counts(quota: &Value, kind: &Kind, object: &Value) -> bool {
     let selected = quota["spec"]["scopeSelector"]["matchExpressions"].as_array().into_iter().flatten();
     let selected = selected
         .map(|term| (term["scopeName"].as_str().unwrap_or_default(), term["operator"].as_str().unwrap_or_default(), &term["values"]));
-    let is_pod = kind.kind == "Pod" && kind.group.is_empty();
+    let is_pod = kind.strategy.quota.has_pod_scopes;
     scopes.chain(selected).all(|(scope, operator, values)| is_pod && in_scope(&object["spec"], scope, operator, values))
 }
 
@@ -135,17 +152,7 @@ fn crosses_namespaces(spec: &Value) -> bool {
 /// Whether an object of this kind can matter to the quota.
 pub fn may_count(quota: &Value, kind: &Kind) -> bool {
     let counted = usage(kind, &Value::Null);
-    kind.namespaced() && hard(quota).keys().any(|name| counted.contains_key(name) || is_measured_in(name, kind))
-}
-
-/// Whether the amount can be a sum over what the objects of this kind ask for.
-fn is_measured_in(name: &str, kind: &Kind) -> bool {
-    match kind.kind {
-        "PersistentVolumeClaim" => name == "requests.storage" || name.contains(".storageclass.storage.k8s.io/"),
-        "Service" => name.starts_with("services."),
-        "Pod" => !name.starts_with("count/") && !PLAIN_COUNTS.contains(&name),
-        _ => false,
-    }
+    kind.namespaced() && hard(quota).keys().any(|name| counted.contains_key(name) || (kind.strategy.quota.is_measured)(name))
 }
 
 /// Whether Pods that have ended matter to the quota.
@@ -213,7 +220,7 @@ pub fn status(quota: &Value, used: &Amounts) -> Value {
 ///
 /// # Errors
 /// Why there is no room, as the message of a 403 says it.
-pub fn charge(quota: &Value, kind: &Kind, old: Option<&Value>, new: Option<&Value>) -> Result<Option<Amounts>, String> {
+pub fn charge(quota: &Value, kind: &Kind, old: Option<&Value>, new: Option<&Value>) -> Result<Option<Amounts>, QuotaError> {
     let (before, after) = (share(quota, kind, old), share(quota, kind, new));
     let mut used = pod_resources::amounts(&quota["status"]["used"]);
     let hard = hard(quota);
@@ -237,7 +244,7 @@ pub fn charge(quota: &Value, kind: &Kind, old: Option<&Value>, new: Option<&Valu
             exceeded.iter().map(|row| format!("{}={}", row.0, print(row.0, which(row)))).collect::<Vec<_>>().join(",")
         };
         let (requested, in_use, limited) = (list(|row| row.1), list(|row| row.2), list(|row| row.3));
-        return Err(format!("exceeded quota: {}, requested: {requested}, used: {in_use}, limited: {limited}", meta::name(quota)));
+        return Err(QuotaError::Exceeded { quota: meta::name(quota).to_owned(), requested, used: in_use, limited });
     }
     Ok(changed.then_some(used))
 }
@@ -247,8 +254,8 @@ pub fn charge(quota: &Value, kind: &Kind, old: Option<&Value>, new: Option<&Valu
 ///
 /// # Errors
 /// What is not stated, and by whom, as the message of a 403 says it.
-pub fn stated(quota: &Value, kind: &Kind, pod: &Value) -> Result<(), String> {
-    if kind.kind != "Pod" || !kind.group.is_empty() || !counts(quota, kind, pod) {
+pub fn stated(quota: &Value, kind: &Kind, pod: &Value) -> Result<(), QuotaError> {
+    if !kind.strategy.quota.has_pod_scopes || !counts(quota, kind, pod) {
         return Ok(());
     }
     let spec = &pod["spec"];
@@ -272,7 +279,7 @@ pub fn stated(quota: &Value, kind: &Kind, pod: &Value) -> Result<(), String> {
     }
     let named = |containers: &BTreeSet<&str>| containers.iter().copied().collect::<Vec<_>>().join(",");
     let list: Vec<String> = missing.iter().map(|(name, containers)| format!("{name} for: {}", named(containers))).collect();
-    Err(format!("failed quota: {}: must specify {}", meta::name(quota), list.join("; ")))
+    Err(QuotaError::MissingResources { quota: meta::name(quota).to_owned(), missing: list })
 }
 
 /// Whether a creation that `before` refused may succeed under `after` (None: the quota is gone): something has become free.
@@ -307,5 +314,4 @@ pub(crate) fn print(name: &str, amount: Quantity) -> String {
 }
 
 #[cfg(test)]
-#[path = "quota_tests.rs"]
 mod tests;

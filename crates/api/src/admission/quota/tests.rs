@@ -67,15 +67,15 @@ fn room_is_charged_and_given_back() {
     assert_eq!(charge(&with("2", "2"), kind, Some(&object), Some(&object)), Ok(None), "nothing changes");
     assert_eq!(charge(&with("2", "2"), kind, Some(&ended), None), Ok(None), "it gave back its share when it ended");
     assert_eq!(
-        charge(&with("1", "1500m"), kind, None, Some(&object)),
-        Err("exceeded quota: q, requested: requests.cpu=1, used: requests.cpu=1500m, limited: requests.cpu=2".into())
+        charge(&with("1", "1500m"), kind, None, Some(&object)).unwrap_err().to_string(),
+        "exceeded quota: q, requested: requests.cpu=1, used: requests.cpu=1500m, limited: requests.cpu=2"
     );
     assert_eq!(
-        charge(&with("2", "2"), kind, None, Some(&object)),
-        Err("exceeded quota: q, requested: pods=1,requests.cpu=1, used: pods=2,requests.cpu=2, limited: pods=2,requests.cpu=2".into())
+        charge(&with("2", "2"), kind, None, Some(&object)).unwrap_err().to_string(),
+        "exceeded quota: q, requested: pods=1,requests.cpu=1, used: pods=2,requests.cpu=2, limited: pods=2,requests.cpu=2"
     );
     let silent = pod(json!({}), json!({}));
-    assert_eq!(stated(&with("0", "0"), kind, &silent), Err("failed quota: q: must specify requests.cpu for: c".into()));
+    assert_eq!(stated(&with("0", "0"), kind, &silent).unwrap_err().to_string(), "failed quota: q: must specify requests.cpu for: c");
     let over = quota(json!({"pods": "1"}), json!({"pods": "3"}), json!({}));
     assert_eq!(texts(&charge(&over, kind, Some(&object), None).unwrap().unwrap()), ["pods=2"], "giving back is never refused");
 }
@@ -184,7 +184,7 @@ fn containers_that_do_not_state_an_amount_are_named_in_order() {
     object["spec"]["initContainers"] = json!([{"name": "b"}, {"name": "a"}]);
     let kind = by_kind("v1", "Pod").unwrap();
     let refused = "failed quota: q: must specify limits.cpu for: a,b,c; requests.memory for: a,b";
-    assert_eq!(stated(&quota, kind, &object), Err(refused.into()));
+    assert_eq!(stated(&quota, kind, &object).unwrap_err().to_string(), refused);
     let mut scoped = quota.clone();
     scoped["spec"]["scopes"] = json!(["Terminating"]);
     assert_eq!(stated(&scoped, kind, &object), Ok(()), "a quota that does not count the Pod");

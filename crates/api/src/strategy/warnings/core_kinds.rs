@@ -2,21 +2,16 @@
 //!
 //! In: a prepared object. Out: one sentence per surprise. Never: an error, a secret.
 
-use crate::{admission::storage_class::OLD_CLASS, kinds::Kind, meta, quantity::Quantity};
+use crate::{admission::storage_class::OLD_CLASS, meta, quantity::Quantity};
 use base64::{Engine, engine::general_purpose::STANDARD as BASE64};
 use piecework_json::Value;
 
-/// Those of any object.
-pub fn of(kind: &Kind, object: &Value) -> Vec<String> {
-    match kind.kind {
-        "PersistentVolumeClaim" => claim(object),
-        "Secret" if object["type"] == "kubernetes.io/tls" => key_pair(&object["data"]).into_iter().collect(),
-        "Service" => service(&object["spec"]),
-        _ => vec![],
-    }
+pub(crate) fn check_secret(secret: &Value) -> Vec<String> {
+    if secret["type"] == "kubernetes.io/tls" { key_pair(&secret["data"]).into_iter().collect() } else { vec![] }
 }
 
-fn service(spec: &Value) -> Vec<String> {
+pub(crate) fn check_service(service: &Value) -> Vec<String> {
+    let spec = &service["spec"];
     let mut warnings = vec![];
     if spec["type"] != "ExternalName" && spec["externalName"].as_str().is_some_and(|name| !name.is_empty()) {
         warnings.push("spec.externalName is ignored when spec.type is not \"ExternalName\"".to_owned());
@@ -27,7 +22,7 @@ fn service(spec: &Value) -> Vec<String> {
     warnings
 }
 
-fn claim(claim: &Value) -> Vec<String> {
+pub(crate) fn check_claim(claim: &Value) -> Vec<String> {
     let mut warnings = vec![];
     if meta::annotations(claim).is_some_and(|all| all.contains_key(OLD_CLASS)) {
         warnings.push(format!("metadata.annotations[{OLD_CLASS}]: deprecated since v1.8; use \"storageClassName\" attribute instead"));
@@ -108,7 +103,7 @@ mod tests {
             ),
         ];
         for (kind, object, expected) in rows {
-            assert_eq!(of(by_kind("v1", kind).unwrap(), &object).join("; "), expected, "{object}");
+            assert_eq!((by_kind("v1", kind).unwrap().strategy.warn_on_create)(&object).join("; "), expected, "{object}");
         }
     }
 }

@@ -2,7 +2,14 @@
 //!
 //! In: a prepared Job or CronJob. Out: one sentence per surprise, starting with the field. Never: an error, a change.
 
-use super::pod_warnings;
+mod core_kinds;
+mod path_overlaps;
+pub(crate) mod pod;
+mod ports;
+pub(super) mod security;
+
+pub(crate) use core_kinds::{check_claim, check_secret, check_service};
+
 use crate::{cron, meta, names};
 use piecework_json::Value;
 
@@ -30,6 +37,25 @@ pub fn job(job: &Value) -> Vec<String> {
 /// A new CronJob.
 pub fn cron_job(cron_job: &Value) -> Vec<String> {
     named(cron_job).into_iter().chain(job_spec(&cron_job["spec"]["jobTemplate"]["spec"], "spec.jobTemplate.spec")).collect()
+}
+
+pub(crate) fn check_job_update(job: &Value, generation_changed: bool) -> Vec<String> {
+    if generation_changed { job_spec(&job["spec"], "spec") } else { vec![] }
+}
+
+pub(crate) fn check_cron_job_update(cron_job: &Value, generation_changed: bool) -> Vec<String> {
+    let spec = &cron_job["spec"]["jobTemplate"]["spec"];
+    let mut warnings = if generation_changed { job_spec(spec, "spec.jobTemplate.spec") } else { vec![] };
+    warnings.extend(zone_in_schedule(cron_job));
+    warnings
+}
+
+pub(crate) fn check_pod_template(object: &Value) -> Vec<String> {
+    pod::template(&object["template"], "template.")
+}
+
+pub(crate) fn check_pod_template_update(object: &Value, generation_changed: bool) -> Vec<String> {
+    if generation_changed { check_pod_template(object) } else { vec![] }
 }
 
 /// A zone inside the schedule of a CronJob, which only those may keep that had one before. The path is upstream's.
@@ -62,5 +88,5 @@ pub fn job_spec(spec: &Value, path: &str) -> Vec<String> {
              Kubernetes might not be able to track completedIndexes when a big number of indexes fail"
         )
     });
-    untrackable.into_iter().chain(pod_warnings::template(&spec["template"], &format!("{path}.template."))).collect()
+    untrackable.into_iter().chain(pod::template(&spec["template"], &format!("{path}.template."))).collect()
 }

@@ -4,7 +4,7 @@
 //! that
 //! `supported` refuses.
 
-use super::{path_overlaps, port_warnings, security_warnings};
+use super::{path_overlaps, ports, security};
 use crate::{meta, names, quantity::Quantity};
 use piecework_json::Value;
 use std::{collections::BTreeSet, net::IpAddr};
@@ -49,7 +49,7 @@ pub fn template(template: &Value, before: &str) -> Vec<String> {
     let (noted, path) = (format!("{before}metadata.annotations"), format!("{before}spec"));
     let mut warnings = vec![];
     nodes(spec, &path, &mut warnings);
-    warnings.extend(security_warnings::collect(template, before));
+    warnings.extend(security::collect(template, before));
     for (key, why) in OLD_ANNOTATIONS.iter().filter(|(key, _)| !annotations[*key].is_null()) {
         warnings.push(format!("{noted}[{key}]: {why}"));
     }
@@ -68,7 +68,7 @@ pub fn template(template: &Value, before: &str) -> Vec<String> {
         fractions(container, path, &mut warnings);
         variables(container, path, &mut warnings);
     }
-    port_warnings::all(&all, &mut warnings);
+    ports::all(&all, &mut warnings);
     if spec["terminationGracePeriodSeconds"].as_i64().is_some_and(|seconds| seconds < 0) {
         warnings.push(format!("{path}.terminationGracePeriodSeconds: must be >= 0; negative values are invalid and will be treated as 1"));
     }

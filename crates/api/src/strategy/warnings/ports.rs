@@ -2,7 +2,7 @@
 //!
 //! In: all containers. Out: one sentence per surprise. Never: two that cannot both be had (`validation`).
 
-use super::pod_warnings::{list, text};
+use super::pod::{list, text};
 use piecework_json::Value;
 use std::collections::BTreeMap;
 

@@ -1,6 +1,6 @@
 //! Warnings for security settings that are accepted, as on Kubernetes, but may have no effect.
 
-use super::pod_warnings::{containers, list, text};
+use super::pod::{containers, list, text};
 use crate::pod::APP_ARMOR_OF_CONTAINER;
 use piecework_json::Value;
 
@@ -13,7 +13,7 @@ const CAPABILITIES: &str = "\
     SYS_PACCT SYS_PTRACE SYS_RAWIO SYS_RESOURCE SYS_TIME SYS_TTY_CONFIG WAKE_ALARM";
 
 /// Returns the warnings for a Pod or a template. `prefix` is empty, or its path and a dot.
-pub(super) fn collect(template: &Value, prefix: &str) -> Vec<String> {
+pub(crate) fn collect(template: &Value, prefix: &str) -> Vec<String> {
     let (spec, path) = (&template["spec"], format!("{prefix}spec"));
     let all = containers(spec, &path);
     let contexts: Vec<&Value> = all.iter().map(|(container, _)| *container).chain([spec]).map(|owner| &owner["securityContext"]).collect();

@@ -25,7 +25,7 @@ mod tests {
 
     use crate::{
         kinds,
-        validation::{create, samples, update},
+        validation::{create, fixtures, update},
     };
     use piecework_json::{Value, json};
 
@@ -37,7 +37,7 @@ mod tests {
     fn what_is_no_delay_is_refused_on_create_and_update() {
         let kind = kinds::by_kind("batch/v1", "Job").unwrap();
         let job = |annotations: Value| {
-            let mut job = samples::job();
+            let mut job = fixtures::job();
             job["metadata"]["annotations"] = annotations;
             job
         };
@@ -61,7 +61,7 @@ mod tests {
     #[test]
     fn a_cron_job_is_told_before_its_jobs_are() {
         let kind = kinds::by_kind("batch/v1", "CronJob").unwrap();
-        let mut cron_job = samples::cron_job();
+        let mut cron_job = fixtures::cron_job();
         cron_job["spec"]["jobTemplate"]["metadata"]["annotations"] = json!({"piecework.dev/backoff-cap": "6"});
         let path = "spec.jobTemplate.metadata.annotations[piecework.dev/backoff-cap]";
         let expected = format!("{path}: Invalid value: \"6\": must be a duration above zero, such as 500ms, 10s, 6m or 1h30m");

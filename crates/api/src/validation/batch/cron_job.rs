@@ -2,10 +2,7 @@
 //!
 //! In: the new CronJob and, on update, the stored one. Out: field errors. Never: a planned time: a schedule that never fires is valid.
 
-use super::{
-    job,
-    read::{non_negative, one_of, present, text},
-};
+use super::job;
 use crate::{
     cron::{
         self,
@@ -13,6 +10,7 @@ use crate::{
     },
     meta, names,
     status::FieldError,
+    validation::meta::fields::{non_negative, one_of, present, text},
 };
 use piecework_json::Value;
 

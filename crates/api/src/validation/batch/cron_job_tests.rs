@@ -1,14 +1,14 @@
 //! Cases of CronJob defaults, preparation and validation. In: nothing. Never: anything but assertions.
 #![allow(clippy::unwrap_used)]
 
-use super::{
-    create, rules,
-    samples::{cron_job, texts, with},
-    status_update, update,
-};
 use crate::{
     kinds::{Kind, by_kind},
     strategy,
+    validation::{
+        create,
+        fixtures::{cron_job, texts, with},
+        rules, status_update, update,
+    },
 };
 use piecework_json::{Value, json};
 

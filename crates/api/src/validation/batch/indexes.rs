@@ -2,8 +2,25 @@
 //!
 //! In: a text and the number of completions. Out: the ranges, or what is wrong. Never: a set expanded into single numbers.
 
+/// An error from parsing a list of completion indexes.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum IndexError {
+    /// The indexes are not strictly ascending.
+    #[error("non-increasing order, previous: {previous}, current: {current}")]
+    NotIncreasing { previous: i64, current: i64 },
+    /// An interval contains more than one `-`.
+    #[error("the fragment {0:?} violates the requirement that an index interval can have at most two parts separated by '-'")]
+    TooManyParts(String),
+    /// An index is not below `completions`.
+    #[error("too large index: {0:?}")]
+    TooLarge(String),
+    /// An index is not an unsigned decimal integer.
+    #[error("cannot convert string to integer for index: {0:?}")]
+    NotAnInteger(String),
+}
+
 /// Inclusive ranges, strictly ascending. Errors name the offending item.
-pub fn parse(text: &str, completions: i64) -> Result<Vec<(i64, i64)>, String> {
+pub fn parse(text: &str, completions: i64) -> Result<Vec<(i64, i64)>, IndexError> {
     let mut ranges: Vec<(i64, i64)> = vec![];
     if text.is_empty() {
         return Ok(ranges);
@@ -11,7 +28,7 @@ pub fn parse(text: &str, completions: i64) -> Result<Vec<(i64, i64)>, String> {
     for item in text.split(',') {
         let (low, high) = range(item, completions)?;
         if let Some((_, previous)) = ranges.last().filter(|(_, previous)| *previous >= low) {
-            return Err(format!("non-increasing order, previous: {previous}, current: {low}"));
+            return Err(IndexError::NotIncreasing { previous: *previous, current: low });
         }
         ranges.push((low, high));
     }
@@ -23,33 +40,30 @@ pub fn readable(text: &str, completions: i64) -> Vec<(i64, i64)> {
     text.split(',').filter_map(|item| range(item, completions).ok()).collect()
 }
 
-fn range(item: &str, completions: i64) -> Result<(i64, i64), String> {
+fn range(item: &str, completions: i64) -> Result<(i64, i64), IndexError> {
     match item.split('-').collect::<Vec<_>>()[..] {
         [one] => number(one, completions).map(|index| (index, index)),
         [low, high] => {
             let (low, high) = (number(low, completions)?, number(high, completions)?);
             if low >= high {
-                return Err(format!("non-increasing order, previous: {low}, current: {high}"));
+                return Err(IndexError::NotIncreasing { previous: low, current: high });
             }
             Ok((low, high))
         }
-        _ => {
-            let rule = "that an index interval can have at most two parts separated by '-'";
-            Err(format!("the fragment {item:?} violates the requirement {rule}"))
-        }
+        _ => Err(IndexError::TooManyParts(item.to_owned())),
     }
 }
 
-fn number(text: &str, completions: i64) -> Result<i64, String> {
+fn number(text: &str, completions: i64) -> Result<i64, IndexError> {
     match text.parse::<i64>() {
         Ok(index) if text.bytes().all(|b| b.is_ascii_digit()) => {
             if index < completions {
                 Ok(index)
             } else {
-                Err(format!("too large index: {text:?}"))
+                Err(IndexError::TooLarge(text.to_owned()))
             }
         }
-        _ => Err(format!("cannot convert string to integer for index: {text:?}")),
+        _ => Err(IndexError::NotAnInteger(text.to_owned())),
     }
 }
 

@@ -2,15 +2,19 @@
 //!
 //! In: the new Job and, on update, the stored one. Out: field errors. Never: whether this version runs what is asked (`supported`).
 
-use super::{
-    job_policies, metadata, pod,
-    read::{among, int, non_negative, present, text},
-};
+use super::job_policies;
 use crate::{
     meta, names,
     selector::LabelSelector,
     status::FieldError,
     strategy::{CONTROLLER_UID_LABELS, JOB_NAME_LABELS},
+    validation::{
+        meta::{
+            fields::{among, int, non_negative, present, text},
+            metadata,
+        },
+        pod,
+    },
 };
 use piecework_json::{Value, json};
 

@@ -2,11 +2,12 @@
 //!
 //! In: a Job's spec. Out: field errors. Never: a decision about a running Job (`piecework-reconcile` has these).
 
-use super::{
-    indexes,
-    read::{int, invalid_whole, list, non_negative, one_of, present, text},
+use super::indexes;
+use crate::{
+    names,
+    status::FieldError,
+    validation::meta::fields::{int, invalid_whole, list, non_negative, one_of, present, text},
 };
-use crate::{names, status::FieldError};
 use piecework_json::Value;
 use std::collections::BTreeSet;
 

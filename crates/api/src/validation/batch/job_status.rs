@@ -2,11 +2,11 @@
 //!
 //! In: the new and the stored Job. Out: field errors. Never: a rule about values that this update did not touch, except the plain ones.
 
-use super::{
-    indexes,
-    read::{int, invalid_whole, list, non_negative, present, text},
+use super::indexes;
+use crate::{
+    status::FieldError,
+    validation::meta::fields::{int, invalid_whole, list, non_negative, present, text},
 };
-use crate::status::FieldError;
 use jiff::Timestamp;
 use piecework_json::Value;
 use std::collections::BTreeSet;

@@ -1,8 +1,8 @@
 //! Cases of writes to a Job's status. In: nothing. Never: anything but assertions.
 
-use super::{
-    job_tests::kind,
-    samples::{assert_errors, job, texts, with},
+use super::job_tests::kind;
+use crate::validation::{
+    fixtures::{assert_errors, job, texts, with},
     status_update,
 };
 use piecework_json::{Value, json};

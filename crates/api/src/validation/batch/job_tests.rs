@@ -1,12 +1,13 @@
 //! Cases of Job validation: create and update. In: nothing. Never: anything but assertions.
 #![allow(clippy::unwrap_used)]
 
-use super::{
-    rules,
-    samples::{assert_errors, job, texts, with},
-    update,
+use crate::{
+    kinds::{Kind, by_kind},
+    validation::{
+        fixtures::{assert_errors, job, texts, with},
+        rules, update,
+    },
 };
-use crate::kinds::{Kind, by_kind};
 use piecework_json::{Value, json};
 
 pub(super) fn kind() -> &'static Kind {
@@ -20,7 +21,7 @@ fn created(changes: &[(&str, Value)]) -> Vec<String> {
 
 #[test]
 fn the_seeds_job_is_valid() {
-    assert_eq!(texts(super::create(kind(), &job())), Vec::<String>::new());
+    assert_eq!(texts(crate::validation::create(kind(), &job())), Vec::<String>::new());
 }
 
 #[test]
@@ -194,7 +195,7 @@ fn indexed_jobs() {
         assert!(found.iter().any(|f| f.ends_with("requires indexed completion mode")), "{found:?}");
     }
     let long = "a".repeat(62);
-    let mut named = crate::validation::samples::prepared(
+    let mut named = crate::validation::fixtures::prepared(
         "batch/v1",
         "Job",
         json!({"metadata": {"name": &long, "namespace": "d", "uid": "U"},
@@ -289,7 +290,8 @@ fn failure_policies() {
 
 #[test]
 fn refusals_come_beside_the_rules() {
-    let found = texts(super::create(kind(), &with(job(), &[("/spec/parallelism", json!(-1)), ("/spec/scheduling", json!({}))])));
+    let found =
+        texts(crate::validation::create(kind(), &with(job(), &[("/spec/parallelism", json!(-1)), ("/spec/scheduling", json!({}))])));
     assert_errors(found, &["spec.parallelism: Invalid value: -1", "spec.scheduling: Forbidden: piecework"], "scheduling");
 }
 

@@ -2,11 +2,13 @@
 //!
 //! In: the new and the stored Job. Out: field errors. Never: a rule about the new Job alone.
 
-use super::{
-    metadata::{self, IMMUTABLE},
-    read::{int, list, present, text},
+use crate::{
+    status::FieldError,
+    validation::meta::{
+        fields::{int, list, present, text},
+        metadata::{self, IMMUTABLE},
+    },
 };
-use crate::status::FieldError;
 use piecework_json::{Value, json};
 
 /// All of them, in upstream's order.

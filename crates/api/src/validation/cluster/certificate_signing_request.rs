@@ -7,11 +7,11 @@ use base64::{Engine, engine::general_purpose::STANDARD};
 use piecework_json::Value;
 use std::collections::BTreeSet;
 
-use super::read::{int, list, repeated, text};
 use crate::{
     certificates::{LEAST_EXPIRATION_SECONDS, LEGACY, Request},
     names,
     status::FieldError,
+    validation::meta::fields::{int, list, repeated, text},
 };
 
 /// All that the API reference lists, in the order of messages.
@@ -47,7 +47,7 @@ const DECISIONS: [&str; 3] = ["Approved", "Denied", "Failed"];
 pub fn create(request: &Value, old: Option<&Value>, errors: &mut Vec<FieldError>) {
     let spec = &request["spec"];
     if let Err(why) = Request::parse(&decoded(&spec["request"]).unwrap_or_default()) {
-        errors.push(FieldError::invalid("spec.request", spec["request"].clone(), why));
+        errors.push(FieldError::invalid("spec.request", spec["request"].clone(), why.to_string()));
     }
     let usages = list(spec, "usages");
     if usages.is_empty() {
@@ -181,7 +181,7 @@ mod tests {
     use super::*;
 
     fn request(spec: Value) -> Value {
-        let pem = STANDARD.encode(include_str!("../certificates/request_from_openssl.pem"));
+        let pem = STANDARD.encode(include_str!("../../certificates/request_from_openssl.pem"));
         let mut object = json!({"spec": {"request": pem, "signerName": "kubernetes.io/kubelet-serving", "usages": ["digital signature", "server auth"]}});
         object["spec"].as_object_mut().unwrap().extend(spec.as_object().unwrap().clone());
         object

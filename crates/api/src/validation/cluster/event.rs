@@ -3,11 +3,14 @@
 //! In: an Event (and the stored one). Out: field errors, with the names that fields have in the core form, as upstream. Never: a strictness
 //! that old recorders, which write Events without `eventTime`, cannot meet.
 
-use super::{
-    metadata::IMMUTABLE,
-    read::{int, present, text},
+use crate::{
+    events, meta, names,
+    status::FieldError,
+    validation::meta::{
+        fields::{int, present, text},
+        metadata::IMMUTABLE,
+    },
 };
-use crate::{events, meta, names, status::FieldError};
 use piecework_json::{Value, json};
 
 /// Longest reason, action, and name of an instance; longest message, in bytes (API reference, Event of events.k8s.io/v1).

@@ -9,7 +9,7 @@
 use piecework_json::Value;
 
 use crate::{
-    kinds::Kind,
+    kind::Kind,
     schema::{self, Definition, Type},
     status::FieldError,
 };

@@ -2,8 +2,8 @@
 //!
 //! In: the new object (and the stored one). Out: field errors. Never: a rule of one kind's spec.
 
-use super::read::{entries, list, text};
-use crate::{kinds::Kind, meta, names, status::FieldError};
+use super::fields::{entries, list, text};
+use crate::{kind::Kind, meta, names, status::FieldError};
 use piecework_json::{Map, Value, json};
 use std::collections::BTreeSet;
 
@@ -37,15 +37,7 @@ pub fn create(kind: &Kind, object: &Value, old: Option<&Value>, errors: &mut Vec
 }
 
 fn identity(kind: &Kind, object: &Value, errors: &mut Vec<FieldError>) {
-    let name_rule = match (kind.group, kind.kind) {
-        (_, "Namespace") => names::dns_label,
-        (_, "Service") => super::service::name,
-        // Roles are named like `system:node`, and nobody cares what requests for certificates are called.
-        ("rbac.authorization.k8s.io" | "certificates.k8s.io", _) => names::path_segment,
-        // Recorders name one after its object, which may be such a role.
-        ("", "Event") => names::path_segment,
-        _ => names::dns_subdomain,
-    };
+    let name_rule = kind.strategy.validate_name;
     let (name, base) = (meta::name(object), text(&object["metadata"], "generateName"));
     if !base.is_empty() {
         // A base may end in '-': the generated part follows.

@@ -2,8 +2,8 @@
 //!
 //! In: a name and an amount, the path of the field. Out: field errors. Never: what this version honours of them (`supported`).
 
-use super::{read::NON_NEGATIVE, resources::parse};
-use crate::{names, status::FieldError};
+use super::fields::NON_NEGATIVE;
+use crate::{names, status::FieldError, validation::pod::resources::parse};
 use piecework_json::Value;
 
 /// What containers ask for.
@@ -72,7 +72,7 @@ pub fn container(name: &str, path: &str, errors: &mut Vec<FieldError>) {
 /// Not below zero, and whole where things are counted.
 pub fn amount(name: &str, value: &Value, path: &str, errors: &mut Vec<FieldError>) {
     match parse(value) {
-        Err(why) => errors.push(FieldError::invalid(path, value.clone(), why)),
+        Err(why) => errors.push(FieldError::invalid(path, value.clone(), why.to_string())),
         Ok(amount) => {
             if amount.negative() {
                 errors.push(FieldError::invalid(path, value.clone(), NON_NEGATIVE));

@@ -2,12 +2,15 @@
 //!
 //! In: the object (and the stored slice). Out: field errors. Never: a look at the Pods behind the addresses.
 
-use super::{
-    metadata::IMMUTABLE,
-    read::{list, one_of, shaped, text},
-    service::{PROTOCOLS, VALID_IP, application, port_number},
+use super::service::{PROTOCOLS, VALID_IP, application, port_number};
+use crate::{
+    names,
+    status::FieldError,
+    validation::meta::{
+        fields::{list, one_of, shaped, text},
+        metadata::IMMUTABLE,
+    },
 };
-use crate::{names, status::FieldError};
 use piecework_json::Value;
 use std::{collections::BTreeSet, net::IpAddr};
 

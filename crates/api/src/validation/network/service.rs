@@ -2,12 +2,14 @@
 //!
 //! In: the object (and the stored one). Out: field errors. Never: whether an address or a node port is free (the API server looks).
 
-use super::{
-    metadata,
-    read::{int, list, one_of, present, shaped, text},
-    spelling,
+use crate::{
+    cluster_ip, names, node_port,
+    status::FieldError,
+    validation::meta::{
+        fields::{int, list, one_of, present, shaped, text},
+        formats, metadata,
+    },
 };
-use crate::{cluster_ip, names, node_port, status::FieldError};
 use piecework_json::{Value, json};
 use std::{collections::BTreeSet, net::IpAddr};
 
@@ -227,7 +229,7 @@ fn ports(spec: &Value, errors: &mut Vec<FieldError>) {
         match &port["targetPort"] {
             Value::Number(_) => port_number(port, "targetPort", &path, errors),
             Value::String(target) => errors.extend(
-                spelling::port_name(target).into_iter().map(|why| FieldError::invalid(format!("{path}.targetPort"), target.as_str(), why)),
+                formats::port_name(target).into_iter().map(|why| FieldError::invalid(format!("{path}.targetPort"), target.as_str(), why)),
             ),
             _ => {}
         }

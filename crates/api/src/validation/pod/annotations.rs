@@ -2,11 +2,12 @@
 //!
 //! In: the annotations of a Pod or a template, and their path. Out: field errors. Never: other annotations.
 
-use super::{
-    read::{entries, text},
-    volume,
+use super::volume;
+use crate::{
+    pod::APP_ARMOR_OF_CONTAINER,
+    status::FieldError,
+    validation::meta::fields::{entries, text},
 };
-use crate::{pod::APP_ARMOR_OF_CONTAINER, status::FieldError};
 use piecework_json::Value;
 
 const MIRROR: &str = "kubernetes.io/config.mirror";
@@ -76,9 +77,9 @@ mod tests {
         let pod = |profile: &str| json!({"metadata": {"annotations": {SECCOMP_OF_POD: profile}}, "spec": {}});
         let kind = crate::kinds::by_kind("v1", "Pod").unwrap();
         for (new, old, faults) in [("odd", "unconfined", 1), ("runtime/default", "unconfined", 0), ("odd", "odd", 0)] {
-            let of_status = super::super::status_update(kind, &pod(new), &pod(old));
+            let of_status = crate::validation::status_update(kind, &pod(new), &pod(old));
             assert_eq!(of_status.iter().filter(|error| error.path.contains(SECCOMP_OF_POD)).count(), faults, "{new}");
-            assert_eq!(super::super::bound(&pod(new), &pod(old)).len(), faults, "{new}");
+            assert_eq!(crate::validation::bound(&pod(new), &pod(old)).len(), faults, "{new}");
         }
     }
 

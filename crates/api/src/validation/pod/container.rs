@@ -2,12 +2,15 @@
 //!
 //! In: the container, its path and the names of the Pod's volumes. Out: field errors. Never: rules across containers (`pod`).
 
-use super::{
-    environment,
-    read::{among, in_range, int, list, one_of, present, shaped, text},
-    resources, security, spelling, volume,
+use super::{environment, resources, security, volume};
+use crate::{
+    names,
+    status::FieldError,
+    validation::meta::{
+        fields::{among, in_range, int, list, one_of, present, shaped, text},
+        formats,
+    },
 };
-use crate::{names, status::FieldError};
 use piecework_json::Value;
 use std::collections::BTreeSet;
 
@@ -39,7 +42,7 @@ fn ports(container: &Value, path: &str, errors: &mut Vec<FieldError>) {
         let path = format!("{path}.ports[{index}]");
         let name = text(port, "name");
         if !name.is_empty() {
-            let wrong = spelling::port_name(name);
+            let wrong = formats::port_name(name);
             if wrong.is_empty() && !seen.insert(name) {
                 errors.push(FieldError::duplicate(format!("{path}.name"), name));
             }

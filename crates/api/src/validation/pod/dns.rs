@@ -2,11 +2,14 @@
 //!
 //! In: the spec and its path. Out: field errors. Never: whether a name or server exists.
 
-use super::{
-    read::{list, present, text},
-    spelling,
+use crate::{
+    names,
+    status::FieldError,
+    validation::meta::{
+        fields::{list, present, text},
+        formats,
+    },
 };
-use crate::{names, status::FieldError};
 use piecework_json::Value;
 use std::net::IpAddr;
 
@@ -81,7 +84,7 @@ pub fn resolvers(spec: &Value, path: &str, errors: &mut Vec<FieldError>) {
     for (index, domain) in searches.iter().enumerate().filter(|(_, domain)| **domain != ".") {
         let domain = domain.strip_suffix('.').unwrap_or(domain);
         let path = format!("{at}.searches[{index}]");
-        errors.extend(spelling::search_domain(domain).into_iter().map(|why| FieldError::invalid(&path, domain, why)));
+        errors.extend(formats::search_domain(domain).into_iter().map(|why| FieldError::invalid(&path, domain, why)));
     }
     for (index, option) in list(config, "options").iter().enumerate() {
         if text(option, "name").is_empty() {

@@ -2,8 +2,11 @@
 //!
 //! In: the container. Out: field errors. Never: a check that the referenced ConfigMap or Secret exists (the node agent's business).
 
-use super::read::{list, present, shaped, text};
-use crate::{names, quantity, status::FieldError};
+use crate::{
+    names, quantity,
+    status::FieldError,
+    validation::meta::fields::{list, present, shaped, text},
+};
 use piecework_json::Value;
 
 /// Pod fields that may become variables; labels and annotations with a key in brackets come on top.
@@ -109,7 +112,7 @@ fn validate_file_reference(spec: &Value, reference: &Value, path: &str, errors: 
         errors.push(FieldError::required(format!("{path}.{field}"), ""));
     }
     shaped(reference, path, "key", names::environment_name, errors);
-    errors.extend(super::volume::below(text(reference, "path"), &format!("{path}.path")));
+    errors.extend(crate::validation::pod::volume::below(text(reference, "path"), &format!("{path}.path")));
     let name = text(reference, "volumeName");
     if !name.is_empty() && !list(spec, "volumes").iter().any(|volume| text(volume, "name") == name && present(volume, "emptyDir")) {
         errors.push(FieldError::invalid(format!("{path}.volumeName"), name, "must name an emptyDir volume of the Pod"));

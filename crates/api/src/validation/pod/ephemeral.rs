@@ -3,11 +3,11 @@
 //! In: the Pod's spec, and the one before. Out: field errors, in upstream's order and words. Never: what is refused at a Pod's creation
 //! (`pod`).
 
-use super::{
-    container,
-    read::{list, text},
+use super::container;
+use crate::{
+    status::FieldError,
+    validation::meta::fields::{list, text},
 };
-use crate::status::FieldError;
 use piecework_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -2,8 +2,7 @@
 //!
 //! In: the new and the stored spec of a Pod with gates. Out: field errors. Never: lets a Pod onto a node that it could not have had before.
 
-use super::read::list;
-use crate::status::FieldError;
+use crate::{status::FieldError, validation::meta::fields::list};
 use piecework_json::Value;
 
 const TERMS: &str = "spec.affinity.nodeAffinity.requiredDuringSchedulingIgnoredDuringExecution.nodeSelectorTerms";
@@ -45,11 +44,11 @@ fn narrows(after: &Value, before: &Value) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use super::super::{
-        rules,
-        samples::{assert_errors, pod, texts, with},
-    };
     use super::*;
+    use crate::validation::{
+        fixtures::{assert_errors, pod, texts, with},
+        rules,
+    };
     use piecework_json::json;
 
     #[test]

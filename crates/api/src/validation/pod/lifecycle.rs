@@ -3,11 +3,14 @@
 //! In: the container, its path, what of its Pod the rules depend on. Out: field errors. Never: which handlers this version runs
 //! (`supported`).
 
-use super::{
-    read::{int, list, non_negative, one_of, present, text},
-    spelling,
+use crate::{
+    defaults::TERMINATION_GRACE_PERIOD_SECONDS,
+    status::FieldError,
+    validation::meta::{
+        fields::{int, list, non_negative, one_of, present, text},
+        formats,
+    },
 };
-use crate::{defaults::TERMINATION_GRACE_PERIOD_SECONDS, status::FieldError};
 use piecework_json::Value;
 use std::collections::BTreeSet;
 
@@ -121,14 +124,14 @@ fn http_get(action: &Value, path: &str, errors: &mut Vec<FieldError>) {
     one_of(action, path, "scheme", &["HTTP", "HTTPS"], errors);
     for header in list(action, "httpHeaders") {
         let name = text(header, "name");
-        errors.extend(spelling::header_name(name).into_iter().map(|why| FieldError::invalid(format!("{path}.httpHeaders"), name, why)));
+        errors.extend(formats::header_name(name).into_iter().map(|why| FieldError::invalid(format!("{path}.httpHeaders"), name, why)));
     }
 }
 
 fn port(port: &Value, path: &str, errors: &mut Vec<FieldError>) {
     match port {
         Value::String(name) => {
-            errors.extend(spelling::port_name(name).into_iter().map(|why| FieldError::invalid(path, name.as_str(), why)));
+            errors.extend(formats::port_name(name).into_iter().map(|why| FieldError::invalid(path, name.as_str(), why)));
         }
         Value::Number(number) if number.as_i64().is_some_and(|number| (1..=MAX_PORT).contains(&number)) => {}
         other => {

@@ -2,19 +2,44 @@
 //!
 //! In: the spec and its path. Out: field errors. Never: rules of what may change (`pod_update`) or of what this version runs (`supported`).
 
-use super::{
-    container, environment, ephemeral, lifecycle, metadata, neighbours, placement, pod_annotations, pod_network,
-    read::{in_range, int, list, one_of, present, shaped, text},
-    resources, security, volume,
+pub mod annotations;
+mod container;
+mod dns;
+mod environment;
+pub mod ephemeral;
+mod gated_placement;
+mod lifecycle;
+pub mod placement;
+mod pod_affinity;
+mod projected;
+pub mod resources;
+mod security;
+pub mod update;
+pub mod volume;
+
+use crate::{
+    names,
+    status::FieldError,
+    validation::meta::{
+        fields::{in_range, int, list, one_of, present, shaped, text},
+        metadata,
+    },
 };
-use crate::{names, status::FieldError};
 use piecework_json::Value;
 use std::collections::BTreeSet;
 
+/// Validates a new or updated Pod.
+pub fn validate(new: &Value, old: Option<&Value>, errors: &mut Vec<FieldError>) {
+    create(new, old, errors);
+    if let Some(old) = old {
+        update::update(new, old, errors);
+    }
+}
+
 /// A bare Pod, and what only a new one must fulfil.
-pub fn create(pod: &Value, old: Option<&Value>, errors: &mut Vec<FieldError>) {
+fn create(pod: &Value, old: Option<&Value>, errors: &mut Vec<FieldError>) {
     let before = old.map_or(&Value::Null, |old| &old["metadata"]["annotations"]);
-    pod_annotations::rules(&pod["metadata"]["annotations"], before, &pod["spec"], "metadata.annotations", errors);
+    annotations::rules(&pod["metadata"]["annotations"], before, &pod["spec"], "metadata.annotations", errors);
     // What was let in stays (`validation::rules`), and every Pod of a Job comes here once more to lose its finalizer.
     if old.is_some_and(|old| old["spec"] == pod["spec"]) {
         return;
@@ -50,7 +75,7 @@ fn placed_and_gated(spec: &Value, path: &str, errors: &mut Vec<FieldError>) {
 pub fn template(template: &Value, path: &str, errors: &mut Vec<FieldError>) {
     let metadata = &template["metadata"];
     metadata::labels_and_annotations(metadata, path, errors);
-    pod_annotations::rules(&metadata["annotations"], &Value::Null, &template["spec"], &format!("{path}.annotations"), errors);
+    annotations::rules(&metadata["annotations"], &Value::Null, &template["spec"], &format!("{path}.annotations"), errors);
     spec(&template["spec"], &format!("{path}.spec"), errors);
     if !list(&template["spec"], "ephemeralContainers").is_empty() {
         errors.push(FieldError::forbidden(format!("{path}.spec.ephemeralContainers"), "ephemeral containers not allowed in pod template"));
@@ -72,21 +97,21 @@ pub fn spec(spec: &Value, path: &str, errors: &mut Vec<FieldError>) {
     metadata::labels(&spec["nodeSelector"], &format!("{path}.nodeSelector"), errors);
     security::pod(spec, path, errors);
     placement::affinity(spec, path, errors);
-    pod_network::resolvers(spec, path, errors);
+    dns::resolvers(spec, path, errors);
     for (index, gate) in list(spec, "readinessGates").iter().enumerate() {
         let (kind, path) = (text(gate, "conditionType"), format!("{path}.readinessGates[{index}].conditionType"));
         errors.extend(names::qualified_name(kind).into_iter().map(|why| FieldError::invalid(&path, kind, why)));
     }
-    neighbours::gates(spec, &format!("{path}.schedulingGates"), errors);
-    neighbours::spread(spec, &format!("{path}.topologySpreadConstraints"), errors);
-    pod_network::hostname_override(spec, path, errors);
+    pod_affinity::gates(spec, &format!("{path}.schedulingGates"), errors);
+    pod_affinity::spread(spec, &format!("{path}.topologySpreadConstraints"), errors);
+    dns::hostname_override(spec, path, errors);
     shaped(spec, path, "serviceAccountName", names::dns_subdomain, errors);
     shaped(spec, path, "nodeName", names::dns_subdomain, errors);
     in_range(spec, path, "activeDeadlineSeconds", 1, i64::from(i32::MAX), errors);
     shaped(spec, path, "hostname", names::dns_label, errors);
     shaped(spec, path, "subdomain", names::dns_label, errors);
     placement::tolerations(spec, path, errors);
-    pod_network::aliases(spec, path, errors);
+    dns::aliases(spec, path, errors);
     shaped(spec, path, "priorityClassName", names::dns_subdomain, errors);
     shaped(spec, path, "runtimeClassName", names::dns_subdomain, errors);
     one_of(spec, path, "preemptionPolicy", &["PreemptLowerPriority", "Never"], errors);
@@ -159,3 +184,6 @@ fn ports_of_the_node(spec: &Value, path: &str, errors: &mut Vec<FieldError>) {
         }
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -2,17 +2,18 @@
 //!
 //! In: the spec. Out: field errors. Never: the rules of placement by other Pods (`neighbours`).
 
-use super::{
-    neighbours,
-    read::{list, one_of, present, text},
+use super::pod_affinity;
+use crate::{
+    names,
+    status::FieldError,
+    validation::meta::fields::{list, one_of, present, text},
 };
-use crate::{names, status::FieldError};
 use piecework_json::Value;
 
 /// `affinity`, to nodes and to other Pods.
 pub fn affinity(spec: &Value, path: &str, errors: &mut Vec<FieldError>) {
     node_affinity(&spec["affinity"]["nodeAffinity"], &format!("{path}.affinity.nodeAffinity"), errors);
-    neighbours::affinity(&spec["affinity"], &format!("{path}.affinity"), errors);
+    pod_affinity::affinity(&spec["affinity"], &format!("{path}.affinity"), errors);
 }
 
 /// `tolerations`.

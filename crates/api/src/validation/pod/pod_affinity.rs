@@ -2,11 +2,15 @@
 //!
 //! In: the spec. Out: field errors. Never: a look at other Pods.
 
-use super::{
-    metadata, placement,
-    read::{among, int, list, present, text},
+use super::placement;
+use crate::{
+    names,
+    status::FieldError,
+    validation::meta::{
+        fields::{among, int, list, present, text},
+        metadata,
+    },
 };
-use crate::{names, status::FieldError};
 use piecework_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -4,10 +4,12 @@
 
 use super::{
     environment,
-    read::{list, present, text},
     volume::{file_path, key_to_path, mode},
 };
-use crate::status::FieldError;
+use crate::{
+    status::FieldError,
+    validation::meta::fields::{list, present, text},
+};
 use piecework_json::Value;
 use std::collections::BTreeSet;
 

@@ -2,11 +2,15 @@
 //!
 //! In: a `resources` map. Out: field errors. Never: whether a node has that much (the scheduler's business).
 
-use super::{
-    read::{entries, list, text},
-    resource_names,
+use crate::{
+    admission::pod_resources,
+    quantity::{Quantity, QuantityError},
+    status::FieldError,
+    validation::meta::{
+        fields::{entries, list, text},
+        resource_names,
+    },
 };
-use crate::{admission::pod_resources, quantity::Quantity, status::FieldError};
 use piecework_json::Value;
 use std::collections::BTreeSet;
 
@@ -107,7 +111,7 @@ fn named(name: &str, value: &Value, path: &str, errors: &mut Vec<FieldError>) {
 }
 
 /// A quantity as text or as a JSON number.
-pub fn parse(value: &Value) -> Result<Quantity, String> {
+pub fn parse(value: &Value) -> Result<Quantity, QuantityError> {
     match value {
         Value::String(text) => Quantity::parse(text),
         other => Quantity::parse(&other.to_string()),

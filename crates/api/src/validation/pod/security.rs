@@ -2,11 +2,11 @@
 //!
 //! In: the context and its path. Out: field errors. Never: what a namespace's Pod security level says (`admission`).
 
-use super::{
-    read::{among, in_range, list, one_of, present, text},
-    volume,
+use super::volume;
+use crate::{
+    status::{FieldError, structure},
+    validation::meta::fields::{among, in_range, list, one_of, present, text},
 };
-use crate::status::{FieldError, structure};
 use piecework_json::{Value, json};
 use std::collections::BTreeSet;
 

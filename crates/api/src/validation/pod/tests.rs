@@ -1,12 +1,14 @@
 //! Cases of Pod validation: create, update, status. In: nothing. Never: anything but assertions.
 #![allow(clippy::unwrap_used)]
 
-use super::{
-    create, rules,
-    samples::{assert_errors, pod, texts, with},
-    status_update,
+use crate::{
+    kinds::{Kind, by_kind},
+    validation::{
+        create,
+        fixtures::{assert_errors, pod, texts, with},
+        rules, status_update,
+    },
 };
-use crate::kinds::{Kind, by_kind};
 use piecework_json::{Value, json};
 
 fn kind() -> &'static Kind {
@@ -200,15 +202,15 @@ fn one_change_of_a_valid_pod() {
 /// The Pod that the Job controller makes from the seed's template passes every rule and no refusal.
 #[test]
 fn a_jobs_pod_is_valid() {
-    let template = super::samples::job()["spec"]["template"].clone();
+    let template = crate::validation::fixtures::job()["spec"]["template"].clone();
     let owner = json!({"apiVersion": "batch/v1", "kind": "Job", "name": "pi", "uid": "U", "controller": true, "blockOwnerDeletion": true});
     let object = json!({"apiVersion": "v1", "kind": "Pod", "spec": template["spec"],
         "metadata": {"name": "pi-5rwd7", "generateName": "pi-", "namespace": "default", "uid": "V", "labels": template["metadata"]["labels"],
             "finalizers": ["batch.kubernetes.io/job-tracking"], "ownerReferences": [owner]}});
-    let created = super::samples::prepared("v1", "Pod", object);
+    let created = crate::validation::fixtures::prepared("v1", "Pod", object);
     assert_errors(texts(create(kind(), &created)), &[], "pi-5rwd7");
     let tracked = with(created.clone(), &[("/metadata/finalizers", json!([]))]);
-    assert_errors(texts(super::update(kind(), &tracked, &created)), &[], "finalizer removed");
+    assert_errors(texts(crate::validation::update(kind(), &tracked, &created)), &[], "finalizer removed");
 }
 
 #[test]

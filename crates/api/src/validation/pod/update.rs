@@ -2,11 +2,12 @@
 //!
 //! In: the new and the stored Pod. Out: field errors. Never: rules of the new object on its own (`pod`).
 
-use super::{
-    gated_placement, pod_annotations, pod_network,
-    read::{int, list, text},
+use super::{annotations, dns, gated_placement};
+use crate::{
+    names,
+    status::FieldError,
+    validation::meta::fields::{int, list, text},
 };
-use crate::{names, status::FieldError};
 use piecework_json::{Text, Value};
 use std::collections::BTreeSet;
 
@@ -18,7 +19,7 @@ const OWN_CONDITIONS: &[&str] = &["PodScheduled", "Ready", "Initialized"];
 
 /// The few mutable fields are copied from the stored spec; whatever still differs is refused.
 pub fn update(new: &Value, old: &Value, errors: &mut Vec<FieldError>) {
-    pod_annotations::update(&new["metadata"]["annotations"], &old["metadata"]["annotations"], "metadata.annotations", errors);
+    annotations::update(&new["metadata"]["annotations"], &old["metadata"]["annotations"], "metadata.annotations", errors);
     let (new, old) = (&new["spec"], &old["spec"]);
     if new == old {
         return;
@@ -154,7 +155,7 @@ fn comes_back(pod_spec: &Value, name: &str, code: i64) -> bool {
 
 /// Status of a Pod: what identifies it stays, and no container of a Pod that does not restart comes back from its end.
 pub fn status(new: &Value, old: &Value, errors: &mut Vec<FieldError>) {
-    pod_annotations::beside(new, old, errors);
+    annotations::beside(new, old, errors);
     let (status, before) = (&new["status"], &old["status"]);
     for (index, condition) in list(status, "conditions").iter().enumerate() {
         let kind = text(condition, "type");
@@ -172,7 +173,7 @@ pub fn status(new: &Value, old: &Value, errors: &mut Vec<FieldError>) {
         errors.push(FieldError::invalid("status.observedGeneration", generation, "must be a non-negative integer"));
     }
     if text(status, "qosClass") != text(before, "qosClass") {
-        errors.push(FieldError::invalid("status.qosClass", text(status, "qosClass"), super::metadata::IMMUTABLE));
+        errors.push(FieldError::invalid("status.qosClass", text(status, "qosClass"), crate::validation::meta::metadata::IMMUTABLE));
     }
     for (index, before) in list(before, "containerStatuses").iter().enumerate() {
         let ended = &before["state"]["terminated"];
@@ -197,7 +198,7 @@ pub fn status(new: &Value, old: &Value, errors: &mut Vec<FieldError>) {
 /// At most one address of each family.
 fn addresses(all: &[Value], field: &str, errors: &mut Vec<FieldError>) {
     for (index, item) in all.iter().enumerate() {
-        pod_network::address(&item["ip"], &format!("status.{field}[{index}]"), errors);
+        dns::address(&item["ip"], &format!("status.{field}[{index}]"), errors);
     }
     let of_version_6 = all.iter().filter(|item| text(item, "ip").contains(':')).count();
     if of_version_6 > 1 || all.len() - of_version_6 > 1 {

@@ -2,16 +2,17 @@
 //!
 //! In: the spec. Out: field errors, and the names that mounts may refer to. Never: rules of volume types that `supported` refuses.
 
-use super::{
-    projected,
-    read::{int, list, one_of, present, text},
+use super::projected;
+use crate::{
+    names,
+    quantity::Quantity,
+    status::FieldError,
+    validation::meta::fields::{int, list, one_of, present, text},
 };
-use crate::{names, quantity::Quantity, status::FieldError};
 use piecework_json::Value;
 use std::collections::BTreeSet;
 
-pub(super) const HOST_PATH_TYPES: &[&str] =
-    &["", "BlockDevice", "CharDevice", "Directory", "DirectoryOrCreate", "File", "FileOrCreate", "Socket"];
+pub const HOST_PATH_TYPES: &[&str] = &["", "BlockDevice", "CharDevice", "Directory", "DirectoryOrCreate", "File", "FileOrCreate", "Socket"];
 /// All permission bits.
 const MAX_MODE: i64 = 0o777;
 /// The same of an emptyDir, which may be sticky.
@@ -117,15 +118,15 @@ fn claim_template(template: &Value, path: &str, errors: &mut Vec<FieldError>) {
         return errors.push(FieldError::required(path, ""));
     }
     let at = format!("{path}.metadata");
-    super::metadata::labels_and_annotations(&template["metadata"], &at, errors);
+    crate::validation::meta::metadata::labels_and_annotations(&template["metadata"], &at, errors);
     let is_set = |value: &Value| !(value.is_null() || *value == "" || *value == 0);
-    for (field, _) in super::read::entries(&template["metadata"]).filter(|(_, value)| is_set(value)) {
+    for (field, _) in crate::validation::meta::fields::entries(&template["metadata"]).filter(|(_, value)| is_set(value)) {
         if !matches!(field.as_str(), "labels" | "annotations") {
             errors.push(FieldError::forbidden(format!("{at}.{field}"), "cannot be set"));
         }
     }
     let first = errors.len();
-    super::storage::claim(template, None, errors);
+    crate::validation::storage::claim(template, None, errors);
     errors[first..].iter_mut().for_each(|error| error.path = format!("{path}.{}", error.path));
 }
 

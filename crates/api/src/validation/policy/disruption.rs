@@ -2,11 +2,13 @@
 //!
 //! In: the object. Out: field errors. Never: a look at the Pods.
 
-use super::{
-    metadata,
-    read::{NON_NEGATIVE, among, non_negative, present},
+use crate::{
+    status::FieldError,
+    validation::meta::{
+        fields::{NON_NEGATIVE, among, non_negative, present},
+        metadata,
+    },
 };
-use crate::status::FieldError;
 use piecework_json::Value;
 
 const PERCENTAGE: &str = "a valid percent string must be a numeric string followed by an ending '%' (e.g. '1%',  or '93%', regex used for validation is \

@@ -2,13 +2,19 @@
 //!
 //! In: the object (and the stored one). Out: field errors. Never: amounts in use (that is `admission`).
 
-use super::{
-    metadata::IMMUTABLE,
-    read::{entries, list, text},
-    resource_names,
-    resources::parse,
+use crate::{
+    names,
+    quantity::Quantity,
+    status::FieldError,
+    validation::{
+        meta::{
+            fields::{entries, list, text},
+            metadata::IMMUTABLE,
+            resource_names,
+        },
+        pod::resources::parse,
+    },
 };
-use crate::{names, quantity::Quantity, status::FieldError};
 use piecework_json::{Value, json};
 use std::collections::BTreeSet;
 
@@ -147,7 +153,7 @@ fn resources(item: &Value, fields: &[&str], path: &str, errors: &mut Vec<FieldEr
                 resource_names::any(name, &path, errors);
             }
             if let Err(why) = parse(value) {
-                errors.push(FieldError::invalid(path, value.clone(), why));
+                errors.push(FieldError::invalid(path, value.clone(), why.to_string()));
             }
         }
     }
@@ -211,5 +217,4 @@ fn exact(item: &Value, name: &str, path: &str, errors: &mut Vec<FieldError>) {
 }
 
 #[cfg(test)]
-#[path = "limits_tests.rs"]
 mod tests;

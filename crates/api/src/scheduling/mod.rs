@@ -1,0 +1,7 @@
+//! Placement rules shared by the scheduler, the controllers and the node agent.
+
+pub mod affinity;
+pub mod host_port;
+pub mod quality_of_service;
+pub mod toleration;
+pub mod volume_binding;

@@ -1,0 +1,25 @@
+//! Sets the server-owned fields of Namespaces and Events.
+
+use super::{NAMESPACE_FINALIZER, fill};
+use jiff::Timestamp;
+use piecework_json::{Value, json};
+
+pub(crate) fn prepare_namespace(object: &mut Value, _now: Timestamp) {
+    if !object["spec"].is_object() {
+        object["spec"] = json!({});
+    }
+    if !object["spec"]["finalizers"].as_array().is_some_and(|f| f.iter().any(|f| f == NAMESPACE_FINALIZER)) {
+        let mut list = object["spec"]["finalizers"].as_array().cloned().unwrap_or_default();
+        list.push(json!(NAMESPACE_FINALIZER));
+        object["spec"]["finalizers"] = Value::Array(list);
+    }
+    object["status"] = json!({"phase": "Active"});
+}
+
+/// What upstream always writes, empty or not.
+pub(crate) fn fill_event_fields(event: &mut Value) {
+    let always = json!({
+        "source": {}, "firstTimestamp": null, "lastTimestamp": null, "eventTime": null, "reportingComponent": "", "reportingInstance": "",
+    });
+    fill(event, &always);
+}

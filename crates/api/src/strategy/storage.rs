@@ -1,0 +1,28 @@
+//! Sets the server-owned fields of PersistentVolumes and PersistentVolumeClaims.
+
+use super::time;
+use jiff::Timestamp;
+use piecework_json::{Value, json};
+
+pub(crate) fn prepare_claim(object: &mut Value, _now: Timestamp) {
+    object["status"] = json!({"phase": "Pending"});
+}
+
+pub(crate) fn prepare_volume(object: &mut Value, now: Timestamp) {
+    object["status"] = json!({"phase": "Pending", "lastPhaseTransitionTime": time(now)});
+}
+
+/// When a PersistentVolume came into its phase; its writer may say so himself.
+pub(crate) fn record_phase_transition(new: &mut Value, old: &Value, now: Timestamp) {
+    const TIME: &str = "lastPhaseTransitionTime";
+    if !new["status"].is_object() {
+        return;
+    }
+    let (before, said) = (&old["status"][TIME], &new["status"][TIME]);
+    let same_phase = new["status"]["phase"] == old["status"]["phase"];
+    if same_phase && said.is_null() && !before.is_null() {
+        new["status"][TIME] = before.clone();
+    } else if !same_phase && (said.is_null() || said == before) {
+        new["status"][TIME] = json!(time(now));
+    }
+}

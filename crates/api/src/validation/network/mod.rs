@@ -1,0 +1,4 @@
+//! Validates Services, Endpoints and EndpointSlices.
+
+pub mod endpoints;
+pub mod service;
