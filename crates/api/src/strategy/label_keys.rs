@@ -1,7 +1,7 @@
 //! `matchLabelKeys` and `mismatchLabelKeys` of a new Pod: what they ask for becomes part of the selector beside them, with the Pod's own
 //! values, so that whoever places Pods reads selectors only.
 //!
-//! In: the Pod. Out: the same Pod with longer selectors. Never: a rule about the keys (`validation::neighbours`).
+//! In: the Pod. Out: the same Pod with longer selectors. Never: a rule about the keys (`validation::pod`).
 
 use crate::defaults::each;
 use piecework_json::{Value, json};

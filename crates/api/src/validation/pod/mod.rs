@@ -1,6 +1,6 @@
 //! Rules of a Pod's or a template's spec (spec/jobs.md 9.10), in upstream's order and words.
 //!
-//! In: the spec and its path. Out: field errors. Never: rules of what may change (`pod_update`) or of what this version runs (`supported`).
+//! In: the spec and its path. Out: field errors. Never: rules of what may change (`update`) or of what this version runs (`supported`).
 
 pub mod annotations;
 mod container;

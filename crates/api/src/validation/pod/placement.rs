@@ -1,6 +1,6 @@
 //! Rules of where a Pod may run: node affinity, tolerations (spec/jobs.md 9.10), in upstream's order and words.
 //!
-//! In: the spec. Out: field errors. Never: the rules of placement by other Pods (`neighbours`).
+//! In: the spec. Out: field errors. Never: the rules of placement by other Pods (`pod_affinity`).
 
 use super::pod_affinity;
 use crate::{
