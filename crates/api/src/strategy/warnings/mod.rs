@@ -1,0 +1,92 @@
+//! What is allowed but likely not meant: texts for `Warning` headers (spec/jobs.md 2.3).
+//!
+//! In: a prepared Job or CronJob. Out: one sentence per surprise, starting with the field. Never: an error, a change.
+
+mod core_kinds;
+mod path_overlaps;
+pub(crate) mod pod;
+mod ports;
+pub(super) mod security;
+
+pub(crate) use core_kinds::{check_claim, check_secret, check_service};
+
+use crate::{cron, meta, names};
+use piecework_json::Value;
+
+/// Above both limits an Indexed Job's progress may not fit its status (spec/jobs.md 2.3).
+pub const TRACKABLE_COMPLETIONS: i64 = 100_000;
+/// See [`TRACKABLE_COMPLETIONS`].
+pub const TRACKABLE_PARALLELISM: i64 = 10_000;
+
+/// Owner references that were there more than once and were united, by their uids.
+pub fn repeated_owners(uids: &[String]) -> Option<String> {
+    let list = uids.join(", ");
+    (!uids.is_empty()).then(|| {
+        format!(
+            ".metadata.ownerReferences contains duplicate entries; API server dedups owner references in 1.20+, and may reject such requests as \
+             early as 1.24; please fix your requests; duplicate UID(s) observed: {list}"
+        )
+    })
+}
+
+/// A new Job.
+pub fn job(job: &Value) -> Vec<String> {
+    named(job).into_iter().chain(job_spec(&job["spec"], "spec")).collect()
+}
+
+/// A new CronJob.
+pub fn cron_job(cron_job: &Value) -> Vec<String> {
+    named(cron_job).into_iter().chain(job_spec(&cron_job["spec"]["jobTemplate"]["spec"], "spec.jobTemplate.spec")).collect()
+}
+
+pub(crate) fn check_job_update(job: &Value, generation_changed: bool) -> Vec<String> {
+    if generation_changed { job_spec(&job["spec"], "spec") } else { vec![] }
+}
+
+pub(crate) fn check_cron_job_update(cron_job: &Value, generation_changed: bool) -> Vec<String> {
+    let spec = &cron_job["spec"]["jobTemplate"]["spec"];
+    let mut warnings = if generation_changed { job_spec(spec, "spec.jobTemplate.spec") } else { vec![] };
+    warnings.extend(zone_in_schedule(cron_job));
+    warnings
+}
+
+pub(crate) fn check_pod_template(object: &Value) -> Vec<String> {
+    pod::template(&object["template"], "template.")
+}
+
+pub(crate) fn check_pod_template_update(object: &Value, generation_changed: bool) -> Vec<String> {
+    if generation_changed { check_pod_template(object) } else { vec![] }
+}
+
+/// A zone inside the schedule of a CronJob, which only those may keep that had one before. The path is upstream's.
+pub fn zone_in_schedule(cron_job: &Value) -> Option<String> {
+    let zoned = cron_job["spec"]["schedule"].as_str().is_some_and(cron::mentions_zone);
+    zoned.then(|| {
+        "cannot use TZ or CRON_TZ in spec.spec.schedule, use timeZone instead, \
+         see https://kubernetes.io/docs/concepts/workloads/controllers/cron-jobs/ for more details"
+            .into()
+    })
+}
+
+fn named(object: &Value) -> Option<String> {
+    let wrong = names::dns_label(meta::name(object));
+    (!wrong.is_empty()).then(|| {
+        let why = wrong.join(" ");
+        format!(
+            "metadata.name: this is used in Pod names and hostnames, which can result in surprising behavior; a DNS label is recommended: [{why}]"
+        )
+    })
+}
+
+/// The spec of a Job at `path`: whether its progress fits its status, and its template.
+pub fn job_spec(spec: &Value, path: &str) -> Vec<String> {
+    let above = |field: &str, limit: i64| spec[field].as_i64().is_some_and(|n| n > limit);
+    let many = above("completions", TRACKABLE_COMPLETIONS) && above("parallelism", TRACKABLE_PARALLELISM);
+    let untrackable = (many && spec["completionMode"] == "Indexed").then(|| {
+        format!(
+            "{path}: In Indexed Jobs with a number of completions higher than 10^5 and a parallelism higher than 10^4, \
+             Kubernetes might not be able to track completedIndexes when a big number of indexes fail"
+        )
+    });
+    untrackable.into_iter().chain(pod::template(&spec["template"], &format!("{path}.template."))).collect()
+}

@@ -1,0 +1,185 @@
+//! Rules of a container's environment (spec/jobs.md 9.10): `env` and `envFrom`.
+//!
+//! In: the container. Out: field errors. Never: a check that the referenced ConfigMap or Secret exists (the node agent's business).
+
+use crate::{
+    names, quantity,
+    status::FieldError,
+    validation::meta::fields::{list, present, shaped, text},
+};
+use piecework_json::Value;
+
+/// Pod fields that may become variables; labels and annotations with a key in brackets come on top.
+const POD_FIELDS: &[&str] = &[
+    "metadata.name",
+    "metadata.namespace",
+    "metadata.uid",
+    "spec.nodeName",
+    "spec.serviceAccountName",
+    "status.hostIP",
+    "status.hostIPs",
+    "status.podIP",
+    "status.podIPs",
+];
+/// Pod fields that references may name at all; which of them count depends on where the reference is.
+const KNOWN_FIELDS: &[&str] =
+    &["metadata.annotations", "metadata.labels", "spec.host", "spec.restartPolicy", "spec.schedulerName", "status.phase"];
+const RESOURCES: &[&str] =
+    &["limits.cpu", "limits.ephemeral-storage", "limits.memory", "requests.cpu", "requests.ephemeral-storage", "requests.memory"];
+const SOURCES: &[&str] = &["fieldRef", "resourceFieldRef", "configMapKeyRef", "secretKeyRef", "fileKeyRef"];
+/// Units in which amounts of bytes can be asked for.
+const BYTE_DIVISORS: &[&str] = &["1", "1k", "1M", "1G", "1T", "1P", "1E", "1Ki", "1Mi", "1Gi", "1Ti", "1Pi", "1Ei"];
+
+/// Every rule of `env` and `envFrom`.
+pub fn all(container: &Value, path: &str, errors: &mut Vec<FieldError>) {
+    for (index, variable) in list(container, "env").iter().enumerate() {
+        let path = format!("{path}.env[{index}]");
+        let name = text(variable, "name");
+        if name.is_empty() {
+            errors.push(FieldError::required(format!("{path}.name"), ""));
+        } else {
+            errors.extend(names::environment_name(name).into_iter().map(|why| FieldError::invalid(format!("{path}.name"), name, why)));
+        }
+        if present(variable, "valueFrom") {
+            source(variable, &format!("{path}.valueFrom"), errors);
+        }
+    }
+    let whole = format!("{path}.envFrom");
+    for (index, from) in list(container, "envFrom").iter().enumerate() {
+        let path = format!("{whole}[{index}]");
+        let prefix = text(from, "prefix");
+        if !prefix.is_empty() {
+            errors
+                .extend(names::environment_name(prefix).into_iter().map(|why| FieldError::invalid(format!("{path}.prefix"), prefix, why)));
+        }
+        let given: Vec<&str> = ["configMapRef", "secretRef"].into_iter().filter(|field| present(from, field)).collect();
+        for field in &given {
+            let (name, path) = (text(&from[*field], "name"), format!("{path}.{field}.name"));
+            if name.is_empty() {
+                errors.push(FieldError::required(path, ""));
+            } else {
+                errors.extend(names::dns_subdomain(name).into_iter().map(|why| FieldError::invalid(&path, name, why)));
+            }
+        }
+        // Upstream names the list, not the item.
+        match given.len() {
+            0 => errors.push(FieldError::invalid(&whole, "", "must specify one of: `configMapRef` or `secretRef`")),
+            1 => {}
+            _ => errors.push(FieldError::invalid(&whole, "", "may not have more than one field specified at a time")),
+        }
+    }
+}
+
+fn source(variable: &Value, path: &str, errors: &mut Vec<FieldError>) {
+    let from = &variable["valueFrom"];
+    let given: Vec<&str> = SOURCES.iter().copied().filter(|field| present(from, field)).collect();
+    for field in &given {
+        let (reference, path) = (&from[*field], format!("{path}.{field}"));
+        match *field {
+            "fieldRef" => pod_field(reference, POD_FIELDS, &path, errors),
+            "resourceFieldRef" => resource(reference, false, &path, errors),
+            "configMapKeyRef" | "secretKeyRef" => key_of_object(reference, &path, errors),
+            _ => {}
+        }
+    }
+    if given.is_empty() {
+        errors.push(FieldError::invalid(
+            path,
+            "",
+            "must specify one of: `fieldRef`, `resourceFieldRef`, `configMapKeyRef` or `secretKeyRef`",
+        ));
+    } else if !text(variable, "value").is_empty() {
+        errors.push(FieldError::invalid(path, "", "may not be specified when `value` is not empty"));
+    } else if given.len() > 1 {
+        errors.push(FieldError::invalid(path, "", "may not have more than one field specified at a time"));
+    }
+}
+
+/// Validates every `fileKeyRef` of a Pod spec: each names a key in a file of an `emptyDir` volume.
+pub fn validate_file_references(spec: &Value, path: &str, errors: &mut Vec<FieldError>) {
+    for field in ["containers", "initContainers", "ephemeralContainers"] {
+        for (index, container) in list(spec, field).iter().enumerate() {
+            let references = list(container, "env").iter().map(|variable| &variable["valueFrom"]["fileKeyRef"]);
+            for (position, reference) in references.enumerate().filter(|(_, reference)| !reference.is_null()) {
+                validate_file_reference(spec, reference, &format!("{path}.{field}[{index}].env[{position}].valueFrom.fileKeyRef"), errors);
+            }
+        }
+    }
+}
+
+fn validate_file_reference(spec: &Value, reference: &Value, path: &str, errors: &mut Vec<FieldError>) {
+    for field in ["key", "volumeName", "path"].into_iter().filter(|field| text(reference, field).is_empty()) {
+        errors.push(FieldError::required(format!("{path}.{field}"), ""));
+    }
+    shaped(reference, path, "key", names::environment_name, errors);
+    errors.extend(crate::validation::pod::volume::below(text(reference, "path"), &format!("{path}.path")));
+    let name = text(reference, "volumeName");
+    if !name.is_empty() && !list(spec, "volumes").iter().any(|volume| text(volume, "name") == name && present(volume, "emptyDir")) {
+        errors.push(FieldError::invalid(format!("{path}.volumeName"), name, "must name an emptyDir volume of the Pod"));
+    }
+}
+
+fn key_of_object(reference: &Value, path: &str, errors: &mut Vec<FieldError>) {
+    let (name, key) = (text(reference, "name"), text(reference, "key"));
+    errors.extend(names::dns_subdomain(name).into_iter().map(|why| FieldError::invalid(format!("{path}.name"), name, why)));
+    if key.is_empty() {
+        errors.push(FieldError::required(format!("{path}.key"), ""));
+    } else {
+        errors.extend(names::config_key(key).into_iter().map(|why| FieldError::invalid(format!("{path}.key"), key, why)));
+    }
+}
+
+/// A field of the Pod: one of `fields`, or a label or annotation.
+pub(super) fn pod_field(reference: &Value, fields: &[&str], path: &str, errors: &mut Vec<FieldError>) {
+    let (version, field, at) = (text(reference, "apiVersion"), text(reference, "fieldPath"), format!("{path}.fieldPath"));
+    if field.is_empty() {
+        errors.push(FieldError::required(at, ""));
+        return;
+    }
+    let bracket = field.strip_suffix("']").and_then(|start| start.split_once("['")).filter(|(map, _)| !map.is_empty());
+    let unknown = match (version, bracket) {
+        ("" | "v1", Some(("metadata.labels" | "metadata.annotations", _))) => None,
+        ("" | "v1", Some(_)) => Some(format!("field label does not support subscript: {field}")),
+        ("" | "v1", None) if POD_FIELDS.contains(&field) || KNOWN_FIELDS.contains(&field) => None,
+        ("" | "v1", None) => Some(format!("field label not supported: {field}")),
+        (other, _) => Some(format!("unsupported pod version: {other}")),
+    };
+    if let Some(why) = unknown {
+        errors.push(FieldError::invalid(at, field, format!("error converting fieldPath: {why}")));
+    } else if let Some((map, key)) = bracket {
+        // Annotation keys may be upper case anywhere, also in the prefix.
+        let key = if map == "metadata.annotations" { key.to_lowercase() } else { key.to_owned() };
+        errors.extend(names::qualified_name(&key).into_iter().map(|why| FieldError::invalid(path, key.as_str(), why)));
+    } else if !fields.contains(&field) {
+        errors.push(FieldError::not_supported(at, field, fields));
+    }
+}
+
+/// A resource of a container; in a volume the container must be named.
+pub(super) fn resource(reference: &Value, in_volume: bool, path: &str, errors: &mut Vec<FieldError>) {
+    let name = text(reference, "resource");
+    let pages = name.starts_with("limits.hugepages-") || name.starts_with("requests.hugepages-");
+    if in_volume && text(reference, "containerName").is_empty() {
+        errors.push(FieldError::required(format!("{path}.containerName"), ""));
+    } else if name.is_empty() {
+        errors.push(FieldError::required(format!("{path}.resource"), ""));
+    } else if !RESOURCES.contains(&name) && !pages {
+        errors.push(FieldError::not_supported(format!("{path}.resource"), name, RESOURCES));
+    }
+    let divisor = quantity::canonical(text(reference, "divisor")).unwrap_or_default();
+    let (allowed, of): (&[&str], _) = match name.split_once('.').map(|(_, resource)| resource) {
+        Some("cpu") => (&["1m", "1"], "cpu"),
+        Some("memory") => (BYTE_DIVISORS, "memory"),
+        Some("ephemeral-storage") => (BYTE_DIVISORS, "local ephemeral storage"),
+        _ if pages => (BYTE_DIVISORS, "hugepages"),
+        _ => return,
+    };
+    if !matches!(divisor.as_str(), "" | "0") && !allowed.contains(&divisor.as_str()) {
+        let values = if of == "cpu" { "1m and 1".to_owned() } else { allowed.join(", ") };
+        errors.push(FieldError::invalid(
+            format!("{path}.divisor"),
+            name,
+            format!("only divisor's values {values} are supported with the {of} resource"),
+        ));
+    }
+}
