@@ -3,11 +3,13 @@
 //! In: paths and texts. Out: files of mode 0600 in directories of mode 0700. Never: half a text under the file's name.
 
 use std::{
-    fs::{self, DirBuilder, File, OpenOptions, Permissions},
-    io::{self, ErrorKind, Write},
-    os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt},
+    fs::{self, DirBuilder, Permissions},
+    io::{self, ErrorKind},
+    os::unix::fs::{DirBuilderExt, PermissionsExt},
     path::Path,
 };
+
+use crate::atomic::{Durability, sync_directory, write_atomic};
 
 /// Makes the directory and what is missing above it, or narrows the mode of one that is there. What was made is on the disk.
 pub fn make_directory(path: &Path) -> io::Result<()> {
@@ -29,22 +31,7 @@ pub fn read(path: &Path) -> io::Result<Option<String>> {
 
 /// Replaces the file as a whole: readers see the old text or the new one. Afterwards the new one is on the disk.
 pub fn write(path: &Path, text: &str) -> io::Result<()> {
-    let mut name = path.file_name().unwrap_or_default().to_owned();
-    name.push(".new");
-    let temporary = path.with_file_name(name);
-    let mut file = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&temporary)?;
-    file.write_all(text.as_bytes())?;
-    file.sync_all()?;
-    fs::rename(&temporary, path)?;
-    sync_directory(&path.with_file_name("."))
-}
-
-fn sync_directory(path: &Path) -> io::Result<()> {
-    // Who may write to a directory need not be allowed to read it, and not every filesystem syncs one.
-    match File::open(path).and_then(|directory| directory.sync_all()) {
-        Err(error) if matches!(error.kind(), ErrorKind::PermissionDenied | ErrorKind::InvalidInput) => Ok(()),
-        synced => synced,
-    }
+    write_atomic(path, text.as_bytes(), 0o600, Durability::Synced)
 }
 
 #[cfg(test)]
