@@ -1,6 +1,30 @@
 //! Filesystem operations that need stronger guarantees than [`std::fs`] provides.
+//!
+//! - [`write_atomic`] replaces a file without exposing partial contents.
+//! - [`private`] stores keys and credentials so that only their owner can read them.
+//! - [`remove_tree`] removes an untrusted directory tree of any depth without following symbolic
+//!   links or crossing mount points.
+//!
+//! # Examples
+//!
+//! ```
+//! use piecework_fs::{Durability, private, remove_tree, write_atomic};
+//!
+//! let root = tempfile::tempdir()?;
+//! let directory = root.path().join("state");
+//! private::make_directory(&directory)?;
+//!
+//! let path = directory.join("node-name");
+//! write_atomic(&path, b"worker-1", 0o644, Durability::Synced)?;
+//! assert_eq!(std::fs::read(&path)?, b"worker-1");
+//!
+//! remove_tree(&directory)?;
+//! assert!(!directory.exists());
+//! # Ok::<(), std::io::Error>(())
+//! ```
 
 mod atomic;
+mod btrfs;
 pub mod private;
 mod remove;
 

@@ -6,22 +6,21 @@
 
 use std::{
     ffi::{CStr, CString, OsStr},
-    fs::{self, OpenOptions},
-    io,
-    mem::{offset_of, take},
+    fs, io,
+    mem::{MaybeUninit, take},
     os::{
-        fd::{AsRawFd, FromRawFd, OwnedFd},
-        unix::{ffi::OsStrExt, fs::OpenOptionsExt},
+        fd::{AsRawFd, OwnedFd},
+        unix::ffi::OsStrExt,
     },
     path::Path,
 };
 
-use nix::{
-    errno::Errno,
-    fcntl::{OFlag, OpenHow, ResolveFlag, openat2},
-    sys::stat::fstat,
-    unistd::{UnlinkatFlags, Whence, lseek, unlinkat},
+use rustix::{
+    fs::{AtFlags, FileType, Mode, OFlags, RawDir, ResolveFlags, SeekFrom, fstat, openat2, seek, tell, unlinkat},
+    io::Errno,
 };
+
+use crate::btrfs;
 
 /// Directories within each other that stay open while they are emptied. From deeper ones the way back is `..`, and they are read again.
 const MAX_DEPTH: usize = 32;
@@ -33,18 +32,18 @@ pub fn remove_tree(path: &Path) -> io::Result<()> {
     let nameless = || io::Error::new(io::ErrorKind::InvalidInput, format!("{} cannot be removed: it has no name", path.display()));
     let name = CString::new(path.file_name().ok_or_else(nameless)?.as_bytes())?;
     let above = path.parent().filter(|above| !above.as_os_str().is_empty()).unwrap_or(Path::new("."));
-    let above = OwnedFd::from(OpenOptions::new().read(true).custom_flags(libc::O_PATH | libc::O_DIRECTORY).open(above)?);
+    let above = rustix::fs::open(above, OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty())?;
     let top = match open(&above, &name) {
-        Err(Errno::ENOTDIR | Errno::ELOOP) => {
-            return unlink(&above, &name, UnlinkatFlags::NoRemoveDir).map_err(|error| failure(&above, &name, error));
+        Err(Errno::NOTDIR | Errno::LOOP) => {
+            return unlink(&above, &name, AtFlags::empty()).map_err(|error| failure(&above, &name, error));
         }
         // The usual answer to who only makes sure, and to look up the name would cost more than all else.
-        Err(Errno::ENOENT) => return Err(Errno::ENOENT.into()),
+        Err(Errno::NOENT) => return Err(Errno::NOENT.into()),
         opened => opened.map_err(|error| failure(&above, &name, error))?,
     };
     let mut removal = Removal { failure: None };
-    removal.empty(&top, 0, &mut vec![0; LISTING_BYTES]);
-    removal.note(unlink(&above, &name, UnlinkatFlags::RemoveDir), &above, &name);
+    removal.empty(&top, 0, &mut [MaybeUninit::uninit(); LISTING_BYTES]);
+    removal.note(unlink(&above, &name, AtFlags::REMOVEDIR), &above, &name);
     removal.failure.map_or(Ok(()), Err)
 }
 
@@ -55,28 +54,24 @@ struct Removal {
 
 impl Removal {
     /// Empties a directory as far as it goes.
-    fn empty(&mut self, directory: &OwnedFd, depth: usize, listing: &mut [u8]) {
+    fn empty(&mut self, directory: &OwnedFd, depth: usize, listing: &mut [MaybeUninit<u8>]) {
         loop {
-            let length = match read_on(directory, listing) {
-                Ok(0) => return,
-                Ok(length) => length,
+            let entries = match read_entries(directory, listing) {
+                Ok(Some(entries)) => entries,
+                Ok(None) => return,
                 Err(error) => return self.note(Err(error), directory, c"."),
             };
-            let mut directories: Vec<CString> = Vec::new();
-            for (kind, name) in entries(&listing[..length]) {
-                match kind {
-                    // Some filesystems do not tell the kind.
-                    libc::DT_DIR | libc::DT_UNKNOWN => directories.push(name.to_owned()),
-                    _ => self.note(unlink(directory, name, UnlinkatFlags::NoRemoveDir), directory, name),
+            for (file_type, name) in &entries {
+                match file_type {
+                    // Some filesystems do not report file types.
+                    FileType::Directory | FileType::Unknown => self.remove(directory, name, depth + 1, listing),
+                    _ => self.note(unlink(directory, name, AtFlags::empty()), directory, name),
                 }
-            }
-            for name in &directories {
-                self.remove(directory, name, depth + 1, listing);
             }
         }
     }
 
-    fn remove(&mut self, parent: &OwnedFd, name: &CStr, depth: usize, listing: &mut [u8]) {
+    fn remove(&mut self, parent: &OwnedFd, name: &CStr, depth: usize, listing: &mut [MaybeUninit<u8>]) {
         let removed = match open(parent, name) {
             Ok(directory) => {
                 if depth < MAX_DEPTH {
@@ -84,18 +79,18 @@ impl Removal {
                 } else if let Err(error) = empty_deep(directory, listing) {
                     self.failure.get_or_insert(error);
                 }
-                unlink(parent, name, UnlinkatFlags::RemoveDir)
+                unlink(parent, name, AtFlags::REMOVEDIR)
             }
-            Err(Errno::ENOTDIR | Errno::ELOOP) => unlink(parent, name, UnlinkatFlags::NoRemoveDir),
+            Err(Errno::NOTDIR | Errno::LOOP) => unlink(parent, name, AtFlags::empty()),
             Err(error) => Err(error),
         };
         self.note(removed, parent, name);
     }
 
-    fn note(&mut self, result: nix::Result<()>, parent: &OwnedFd, name: &CStr) {
+    fn note(&mut self, result: Result<(), Errno>, parent: &OwnedFd, name: &CStr) {
         match result {
             // Gone is gone, whoever removed it.
-            Ok(()) | Err(Errno::ENOENT) => {}
+            Ok(()) | Err(Errno::NOENT) => {}
             Err(error) => {
                 self.failure.get_or_insert_with(|| failure(parent, name, error));
             }
@@ -105,8 +100,8 @@ impl Removal {
 
 /// Empties a directory with two open files, however deep it is, and stops at the first thing that stays. Nothing is moved nearer to the
 /// top: a container can forbid that, by projects of XFS or subvolumes of btrfs.
-fn empty_deep(mut directory: OwnedFd, listing: &mut [u8]) -> io::Result<()> {
-    let identity = |directory: &OwnedFd| fstat(directory.as_raw_fd()).map(|found| (found.st_dev, found.st_ino));
+fn empty_deep(mut directory: OwnedFd, listing: &mut [MaybeUninit<u8>]) -> io::Result<()> {
+    let identity = |directory: &OwnedFd| fstat(directory).map(|found| (found.st_dev, found.st_ino));
     let changed = || io::Error::other("somebody changes its directories while they are removed");
     let (mut way, mut emptied, mut is_resumed) = (Vec::new(), None, false);
     loop {
@@ -118,7 +113,7 @@ fn empty_deep(mut directory: OwnedFd, listing: &mut [u8]) -> io::Result<()> {
             (directory, is_resumed) = (inner, false);
         } else if take(&mut is_resumed) {
             // On some filesystems places move when entries go.
-            lseek(directory.as_raw_fd(), 0, Whence::SeekSet)?;
+            seek(&directory, SeekFrom::Start(0))?;
         } else {
             let Some((above, place)) = way.pop() else { return Ok(()) };
             emptied = Some(identity(&directory)?);
@@ -127,27 +122,26 @@ fn empty_deep(mut directory: OwnedFd, listing: &mut [u8]) -> io::Result<()> {
                 return Err(changed());
             }
             // ext4 would go through all the blocks that are empty by now, for each directory in a large one.
-            is_resumed = lseek(directory.as_raw_fd(), place, Whence::SeekSet)? != 0;
+            is_resumed = seek(&directory, SeekFrom::Start(place))? != 0;
         }
     }
 }
 
 /// Removes the entries of a directory up to the first one that has entries itself. Out: that one, and where to read on.
-fn first_not_empty(directory: &OwnedFd, listing: &mut [u8]) -> io::Result<Option<(OwnedFd, libc::off_t)>> {
+fn first_not_empty(directory: &OwnedFd, listing: &mut [MaybeUninit<u8>]) -> io::Result<Option<(OwnedFd, u64)>> {
     loop {
-        let place = lseek(directory.as_raw_fd(), 0, Whence::SeekCur)?;
-        let length = read_on(directory, listing).map_err(|error| failure(directory, c".", error))?;
-        if length == 0 {
+        let place = tell(directory)?;
+        let Some(entries) = read_entries(directory, listing).map_err(|error| failure(directory, c".", error))? else {
             return Ok(None);
-        }
-        for (_, name) in entries(&listing[..length]) {
-            let removed = match unlink(directory, name, UnlinkatFlags::NoRemoveDir) {
-                Err(Errno::EISDIR) => unlink(directory, name, UnlinkatFlags::RemoveDir),
+        };
+        for (_, name) in &entries {
+            let removed = match unlink(directory, name, AtFlags::empty()) {
+                Err(Errno::ISDIR) => unlink(directory, name, AtFlags::REMOVEDIR),
                 removed => removed,
             };
             match removed {
-                Ok(()) | Err(Errno::ENOENT) => {}
-                Err(Errno::ENOTEMPTY) => {
+                Ok(()) | Err(Errno::NOENT) => {}
+                Err(Errno::NOTEMPTY) => {
                     return open(directory, name).map(|inner| Some((inner, place))).map_err(|error| failure(directory, name, error));
                 }
                 Err(error) => return Err(failure(directory, name, error)),
@@ -159,57 +153,43 @@ fn first_not_empty(directory: &OwnedFd, listing: &mut [u8]) -> io::Result<Option
 fn failure(parent: &OwnedFd, name: &CStr, error: Errno) -> io::Error {
     let parent = fs::read_link(format!("/proc/self/fd/{}", parent.as_raw_fd())).unwrap_or_default();
     let place = parent.join(OsStr::from_bytes(name.to_bytes()));
-    let why = if error == Errno::EBUSY { "something is mounted there" } else { error.desc() };
+    let why = if error == Errno::BUSY { "something is mounted there".to_owned() } else { error.to_string() };
     io::Error::new(io::Error::from(error).kind(), format!("{}: {why}", place.display()))
 }
 
 /// Opens a directory right below another one. EBUSY: something is mounted there.
-fn open(parent: &OwnedFd, name: &CStr) -> nix::Result<OwnedFd> {
-    let flags = OFlag::O_RDONLY | OFlag::O_DIRECTORY | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC;
-    let how = OpenHow::new().flags(flags).resolve(ResolveFlag::RESOLVE_NO_XDEV);
-    match openat2(parent.as_raw_fd(), name, how) {
-        // SAFETY: openat2 has just returned this descriptor, nobody else owns it.
-        Ok(fd) => Ok(unsafe { OwnedFd::from_raw_fd(fd) }),
+fn open(parent: &OwnedFd, name: &CStr) -> Result<OwnedFd, Errno> {
+    let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+    match openat2(parent, name, flags, Mode::empty(), ResolveFlags::NO_XDEV) {
         // Told of a part of the same filesystem, too, which a comparison of devices would miss.
-        Err(Errno::EXDEV) => Err(Errno::EBUSY),
-        Err(error) => Err(error),
+        Err(Errno::XDEV) => Err(Errno::BUSY),
+        result => result,
     }
 }
 
-fn unlink(parent: &OwnedFd, name: &CStr, what: UnlinkatFlags) -> nix::Result<()> {
-    let unlink = || unlinkat(Some(parent.as_raw_fd()), name, what);
+fn unlink(parent: &OwnedFd, name: &CStr, flags: AtFlags) -> Result<(), Errno> {
+    let unlink = || unlinkat(parent, name, flags);
     match unlink() {
-        Err(Errno::EROFS) if make_writable(parent) => unlink(),
+        // Any user can create a read-only btrfs subvolume. Entries below it that already failed
+        // are removed by the next call to `remove_tree`.
+        Err(Errno::ROFS) if btrfs::make_writable(parent).is_ok() => unlink(),
         done => done,
     }
 }
 
-/// Whether this was the top of a subvolume of btrfs, which anybody can make, and make read-only. What has failed below it goes the next
-/// time.
-fn make_writable(directory: &OwnedFd) -> bool {
-    // BTRFS_IOC_SUBVOL_SETFLAGS of <linux/btrfs.h>.
-    nix::ioctl_write_ptr!(set_flags, 0x94, 26, u64);
-    // SAFETY: the kernel reads the one number.
-    unsafe { set_flags(directory.as_raw_fd(), &0) }.is_ok()
-}
-
-/// Reads the next entries of a directory. Out: how many bytes they take, 0 at the end.
-fn read_on(directory: &OwnedFd, listing: &mut [u8]) -> nix::Result<usize> {
-    // SAFETY: the kernel writes into the borrowed bytes only, whose number it is told.
-    let length = unsafe { libc::syscall(libc::SYS_getdents64, directory.as_raw_fd(), listing.as_mut_ptr(), listing.len()) };
-    Errno::result(length).map(|length| length as usize)
-}
-
-/// Kind and name of each entry but `.` and `..`, as getdents64(2) writes them.
-fn entries(mut listing: &[u8]) -> impl Iterator<Item = (u8, &CStr)> {
-    std::iter::from_fn(move || {
-        let length = listing.get(offset_of!(libc::dirent64, d_reclen)..)?.first_chunk()?;
-        let (entry, rest) = listing.split_at_checked(u16::from_ne_bytes(*length).into())?;
-        listing = rest;
-        let name = CStr::from_bytes_until_nul(entry.get(offset_of!(libc::dirent64, d_name)..)?).ok()?;
-        Some((*entry.get(offset_of!(libc::dirent64, d_type))?, name))
-    })
-    .filter(|(_, name)| !matches!(name.to_bytes(), b"." | b".."))
+/// Reads one buffer of entries, omitting `.` and `..`. Returns `None` at the end of the directory.
+fn read_entries(directory: &OwnedFd, buffer: &mut [MaybeUninit<u8>]) -> Result<Option<Vec<(FileType, CString)>>, Errno> {
+    let mut reader = RawDir::new(directory, buffer);
+    let mut entries = Vec::new();
+    while let Some(entry) = reader.next().transpose()? {
+        if !matches!(entry.file_name().to_bytes(), b"." | b"..") {
+            entries.push((entry.file_type(), entry.file_name().to_owned()));
+        }
+        if reader.is_buffer_empty() {
+            return Ok(Some(entries));
+        }
+    }
+    Ok(None)
 }
 
 #[cfg(test)]
@@ -217,7 +197,7 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use std::os::unix::fs::symlink;
 
-    use nix::mount::{MntFlags, MsFlags, mount, umount2};
+    use rustix::mount::{UnmountFlags, mount_bind, unmount};
 
     use super::*;
 
@@ -282,9 +262,9 @@ mod tests {
         fs::write(at("outside/kept"), "x").unwrap();
         let place = at("tree/a/mounted");
         // Of the same filesystem: its device number tells nothing.
-        mount(Some(&at("outside")), &place, None::<&str>, MsFlags::MS_BIND, None::<&str>).unwrap();
+        mount_bind(at("outside"), &place).unwrap();
         let errors = [remove_tree(&at("tree")), remove_tree(&place)].map(|result| result.map_err(|error| error.to_string()));
-        umount2(&place, MntFlags::MNT_DETACH).unwrap();
+        unmount(&place, UnmountFlags::DETACH).unwrap();
         let wanted = format!("{}: something is mounted there", place.display());
         assert_eq!(errors, [Err(wanted.clone()), Err(wanted)]);
         assert!(at("outside/kept").exists() && !at("tree/b").exists());
