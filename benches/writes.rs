@@ -26,6 +26,7 @@ use std::{
 };
 
 use http::uri::PathAndQuery;
+use piecework_store::etcd::proto::{PutRequest, PutResponse};
 use piecework_store::{EmbeddedOptions, EmbeddedStore, Expect, Op, Store, Transaction};
 use support::Row;
 use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint, Identity};
@@ -35,19 +36,6 @@ const WRITES: usize = 20_000;
 const WRITERS: usize = 64;
 /// Bytes of each object's data.
 const BYTES: usize = 2048;
-
-/// `etcdserverpb.PutRequest`.
-#[derive(Clone, PartialEq, prost::Message)]
-struct PutRequest {
-    #[prost(bytes = "vec", tag = "1")]
-    key: Vec<u8>,
-    #[prost(bytes = "vec", tag = "2")]
-    value: Vec<u8>,
-}
-
-/// `etcdserverpb.PutResponse`, of which nothing is read.
-#[derive(Clone, PartialEq, prost::Message)]
-struct PutResponse {}
 
 fn main() {
     let runtime = tokio::runtime::Runtime::new().unwrap();
@@ -116,7 +104,7 @@ async fn into_etcd(tls: bool) -> f64 {
         let channels = Arc::clone(&channels);
         async move {
             let key = format!("/registry/configmaps/default/write-{number}").into_bytes();
-            put(channels[number % WRITERS].clone(), PutRequest { key, value: object(number) }).await.unwrap();
+            put(channels[number % WRITERS].clone(), PutRequest { key, value: object(number).into() }).await.unwrap();
         }
     })
     .await
@@ -159,7 +147,7 @@ impl Member {
         let begun = Instant::now();
         loop {
             if let Ok(channel) = self.endpoint.connect().await
-                && put(channel.clone(), PutRequest { key: b"ready".to_vec(), value: Vec::new() }).await.is_ok()
+                && put(channel.clone(), PutRequest { key: b"ready".to_vec(), ..PutRequest::default() }).await.is_ok()
             {
                 return channel;
             }

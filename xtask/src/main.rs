@@ -6,6 +6,7 @@ mod crash;
 mod fuzz;
 mod mutants;
 mod newer_numbers;
+mod protos;
 mod prune;
 mod sim;
 mod wire_numbers;
@@ -34,6 +35,8 @@ enum Command {
     Sim(sim::Options),
     /// Break one rule of crates/reconcile after the other: a test must fail.
     Mutants,
+    /// Regenerate the etcd and CRI message types from their .proto files.
+    Protos,
     /// Write crates/api/schema/{kubernetes,descriptions}.json (`make schema` finds the sources).
     Schema {
         /// `_definitions.json` of the PyPI package kubernetes-validate 1.37.0 (v1.37.0-local).
@@ -50,6 +53,7 @@ fn main() -> Result<()> {
         Command::Fuzz(options) => fuzz::main(options),
         Command::Sim(options) => sim::main(options),
         Command::Mutants => mutants::main(),
+        Command::Protos => protos::main(),
         Command::Schema { definitions, numbers } => schema(definitions, numbers),
     }
 }

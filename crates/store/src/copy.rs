@@ -3,9 +3,9 @@
 //! In: two stores. Out: how much was copied. Never: a target that holds something already; a source that changed meanwhile without being
 //! told.
 
-use crate::contract::Store;
-use crate::error::Error;
+use crate::error::{CopyError, Error};
 use crate::model::{Entry, Expect, Op, Revision, Transaction};
+use crate::store::Store;
 
 /// Entries of one transaction; etcd takes 128 operations.
 pub const COPIED_ENTRIES: usize = 100;
@@ -27,12 +27,12 @@ pub struct Copied {
 /// Copies the newest state of `from` into `to` and compares the two. Revisions of `to` are its own: open it so that they begin above those
 /// of `from`. `to` is of no use until it is marked as whole.
 ///
-/// Errors: `Backend` when `to` is not empty, or when the two differ afterwards, as when somebody writes to one of them.
+/// Errors: `Copy` when `to` is not empty, or when the two differ afterwards, as when somebody writes to one of them.
 pub async fn copy(from: &dyn Store, to: &dyn Store) -> Result<Copied, Error> {
     check_whole(from).await?;
     check_whole(to).await?;
     if !to.list("", None, 1, None).await?.entries.is_empty() {
-        return Err(Error::Backend("the target is not empty".into()));
+        return Err(Error::Copy(CopyError::TargetNotEmpty));
     }
     let revision = from.revision().await?;
     alone(to, Op::Put { key: UNFINISHED.into(), expect: Expect::Absent, value: "yes".into() }).await?;
@@ -67,10 +67,10 @@ async fn alone(store: &dyn Store, op: Op) -> Result<(), Error> {
     store.commit(Transaction { ops: vec![op], relaxed: false }).await.map(drop)
 }
 
-/// Errors: `Backend` when the store is the target of a copy that did not end well. An agent would end the Pods that are missing in it.
+/// Errors: `Copy` when the store is the target of a copy that did not end well. An agent would end the Pods that are missing in it.
 pub async fn check_whole(store: &dyn Store) -> Result<(), Error> {
     if store.get(UNFINISHED).await?.0.is_some() {
-        return Err(Error::Backend("a copy into this store did not end well: copy again, into a new directory or --etcd-prefix".into()));
+        return Err(Error::Copy(CopyError::Incomplete));
     }
     Ok(())
 }
@@ -103,7 +103,7 @@ async fn verify(from: &dyn Store, revision: Revision, to: &dyn Store) -> Result<
         };
         // The target has one more, so its pages end last.
         if plain(&source.entries) != plain(&target.entries) || (source.next.is_some() && source.next != target.next) {
-            return Err(Error::Backend("the copy differs from its source: does a server write to the target?".into()));
+            return Err(Error::Copy(CopyError::Mismatch));
         }
         start = target.next;
         if start.is_none() {
@@ -111,7 +111,7 @@ async fn verify(from: &dyn Store, revision: Revision, to: &dyn Store) -> Result<
         }
     }
     if from.revision().await? != revision {
-        return Err(Error::Backend("the source was written to while it was copied: stop its servers first".into()));
+        return Err(Error::Copy(CopyError::SourceModified));
     }
     Ok(())
 }
@@ -122,7 +122,7 @@ mod tests {
     use std::task::{Context, Waker};
 
     use super::*;
-    use crate::conformance::set;
+    use crate::tests::conformance::set;
     use crate::{EmbeddedOptions, EmbeddedStore};
     use std::sync::Arc;
 

@@ -8,7 +8,8 @@ use std::sync::Arc;
 
 use crate::model::{Entry, Revision};
 
-#[derive(Debug, thiserror::Error)]
+/// An error returned by a store operation.
+#[derive(Debug, Clone, thiserror::Error)]
 pub enum Error {
     /// An expectation failed; `actual` is the key's state now. Re-read and retry.
     #[error("conflict on {key}")]
@@ -29,6 +30,22 @@ pub enum Error {
     /// The backend takes no value or transaction of this size.
     #[error("too large for the store: {0}")]
     TooLarge(String),
+    /// A transaction contains more than one operation on this key.
+    #[error("store: a transaction names key {0} twice")]
+    DuplicateKey(Arc<str>),
+    /// The etcd endpoints or the key prefix are invalid.
+    #[error("store: {0}")]
+    InvalidOptions(String),
+    /// The stored data is not in a format that this version can read.
+    #[error("store: {0}")]
+    InvalidFormat(String),
+    /// A backup or restore was rejected.
+    #[error("store: {0}")]
+    Backup(BackupError),
+    /// A copy between stores was rejected.
+    #[error("store: {0}")]
+    Copy(CopyError),
+    /// The disk, SQLite or etcd failed.
     #[error("store: {0}")]
     Backend(String),
 }
@@ -38,18 +55,44 @@ impl Error {
     pub(crate) fn backend(doing: &str, cause: impl std::fmt::Display) -> Self {
         Error::Backend(format!("{doing}: {cause}"))
     }
+}
 
-    /// A copy for another waiter of the same group commit.
-    pub(crate) fn duplicate(&self) -> Self {
-        match self {
-            Error::Conflict { key, actual } => Error::Conflict { key: key.clone(), actual: actual.clone() },
-            Error::Compacted { requested, oldest } => Error::Compacted { requested: *requested, oldest: *oldest },
-            Error::Closed => Error::Closed,
-            Error::InUse(directory) => Error::InUse(directory.clone()),
-            Error::Unavailable(message) => Error::Unavailable(message.clone()),
-            Error::TimedOut(message) => Error::TimedOut(message.clone()),
-            Error::TooLarge(message) => Error::TooLarge(message.clone()),
-            Error::Backend(message) => Error::Backend(message.clone()),
-        }
-    }
+/// The reason a backup or restore was rejected.
+#[derive(Debug, Clone, thiserror::Error)]
+pub enum BackupError {
+    /// The directory to back up contains no database.
+    #[error("{0} is no store")]
+    StoreNotFound(PathBuf),
+    /// The backup would overwrite this file.
+    #[error("{0} exists")]
+    FileExists(PathBuf),
+    /// The restore would overwrite the store in this directory.
+    #[error("{0} holds a store already: move the whole directory away first")]
+    StoreExists(PathBuf),
+    /// An interrupted restore left this partial file behind.
+    #[error("a restoration was cut off: restore again, or remove {0} to begin empty")]
+    IncompleteRestore(PathBuf),
+    /// The file was not created by [`backup`](crate::embedded::backup()).
+    #[error("the file is not a backup of a piecework store")]
+    NotABackup,
+    /// SQLite's integrity check failed with this message.
+    #[error("the backup is damaged: {0}")]
+    Corrupt(String),
+}
+
+/// The reason a copy between stores was rejected.
+#[derive(Debug, Clone, thiserror::Error)]
+pub enum CopyError {
+    /// The target already contains keys.
+    #[error("the target is not empty")]
+    TargetNotEmpty,
+    /// An earlier copy into this store did not finish.
+    #[error("a copy into this store did not end well: copy again, into a new directory or --etcd-prefix")]
+    Incomplete,
+    /// Verification found a difference between the source and the target.
+    #[error("the copy differs from its source: does a server write to the target?")]
+    Mismatch,
+    /// The source changed during the copy.
+    #[error("the source was written to while it was copied: stop its servers first")]
+    SourceModified,
 }

@@ -6,9 +6,9 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use crate::history_index::Places;
 use crate::model::{Change, Revision};
-use crate::places::Places;
-use crate::recorded::{Place, Recorded};
+use crate::record::{Place, Recorded};
 
 /// What a change costs beside its key and value, roughly.
 const CHANGE_OVERHEAD_BYTES: usize = 256;

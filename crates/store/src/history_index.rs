@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 use prost::encoding::{decode_varint, encode_varint};
 
 use crate::model::Revision;
-use crate::recorded::{NUMBERS, Place};
+use crate::record::{NUMBERS, Place};
 
 /// Places that are packed together: some 3 bytes each, instead of 32.
 const PACKED_PLACES: usize = 4096;

@@ -1,33 +1,66 @@
-//! Revisioned keys and bytes with watches, durable before acknowledged. Knows no Kubernetes.
+//! A revisioned key-value store with transactions and watches, backed by SQLite or etcd.
 //!
-//! In: transactions of compare + put/delete. Out: entries, pages at one revision, watch streams. Never: parses a value, reads a clock.
-//! Laws: one global revision, strictly increasing by one per committed transaction that changes something; a commit is durable before
-//! `commit` returns (unless it is marked relaxed); every watcher sees every change after its start revision exactly once and in order, or
-//! is told `Compacted`.
+//! Values are opaque bytes; this crate does not depend on Kubernetes types. Every backend upholds
+//! these invariants:
+//!
+//! - Each transaction that changes something increases a single, store-wide revision.
+//! - A transaction is durable when [`Store::commit`] returns, unless it is marked
+//!   [`relaxed`](Transaction::relaxed).
+//! - A watch delivers every change after its start revision exactly once and in order, or ends
+//!   with [`Error::Compacted`].
+//!
+//! # Layout
+//!
+//! - [`Store`] is the interface that both backends implement.
+//! - [`embedded`] keeps the data in a local SQLite database owned by one process.
+//! - [`etcd`] keeps it in an etcd cluster shared by several servers.
+//! - [`copy()`] migrates data between stores.
+//! - The private modules `memory`, `history` and `watchers` serve reads for both backends.
+//!
+//! # Examples
+//!
+//! ```
+//! use piecework_store::{EmbeddedOptions, EmbeddedStore, Error, Expect, Op, Store, Transaction};
+//!
+//! # #[tokio::main(flavor = "current_thread")]
+//! # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+//! let directory = tempfile::tempdir()?;
+//! let store = EmbeddedStore::open(directory.path(), EmbeddedOptions::default())?;
+//!
+//! let put = Op::Put { key: "/jobs/pi".into(), expect: Expect::Absent, value: "{}".into() };
+//! let create = Transaction { ops: vec![put], relaxed: false };
+//! let committed = store.commit(create.clone()).await?;
+//!
+//! let (entry, _) = store.get("/jobs/pi").await?;
+//! assert_eq!(entry.map(|entry| entry.mod_revision), Some(committed.revision));
+//!
+//! // The key exists now, so the precondition fails.
+//! assert!(matches!(store.commit(create).await, Err(Error::Conflict { .. })));
+//! # Ok(())
+//! # }
+//! ```
 
-#[cfg(test)]
-#[allow(clippy::unwrap_used)]
-mod conformance;
-mod contract;
 mod copy;
 pub mod embedded;
 mod error;
 pub mod etcd;
 mod history;
+mod history_index;
 mod memory;
 mod model;
-#[cfg(test)]
-mod model_test;
-mod places;
-mod recorded;
-mod sizes;
+mod record;
+mod store;
+mod usage;
 mod watch;
 mod watchers;
 
-pub use contract::{Batch, Store};
+#[cfg(test)]
+mod tests;
+
 pub use copy::{Copied, check_whole, copy, mark_whole};
 pub use embedded::{CommitMode, DATABASE_FILE, EmbeddedOptions, EmbeddedStore, HISTORY_AGE};
-pub use error::Error;
+pub use error::{BackupError, CopyError, Error};
 pub use etcd::{EtcdOptions, EtcdStore};
 pub use model::{Change, Committed, Entry, Expect, Held, Op, Page, Revision, Transaction};
+pub use store::{Batch, Store};
 pub use watch::Watch;

@@ -14,8 +14,8 @@ use bytes::Bytes;
 use crate::error::Error;
 use crate::history::{History, HistoryLimits};
 use crate::model::{Change, Entry, Held, Page, Revision};
-use crate::recorded::{Gap, Place, Recorded, Stored};
-use crate::sizes::Sizes;
+use crate::record::{Gap, Place, Recorded, Stored};
+use crate::usage::Sizes;
 use crate::watch::{Portion, Watch};
 use crate::watchers::Watchers;
 

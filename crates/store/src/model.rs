@@ -128,7 +128,7 @@ pub(crate) fn refuse_duplicates(ops: &[Op]) -> Result<(), Error> {
     let mut keys: Vec<&str> = ops.iter().map(|op| &**op.key()).collect();
     keys.sort_unstable();
     match keys.windows(2).find(|pair| pair[0] == pair[1]) {
-        Some(twice) => Err(Error::Backend(format!("a transaction names key {} twice", twice[0]))),
+        Some(twice) => Err(Error::DuplicateKey(twice[0].into())),
         None => Ok(()),
     }
 }

@@ -8,10 +8,10 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
 use tokio::sync::mpsc::{self, error::TryRecvError};
 
-use crate::contract::Batch;
 use crate::error::Error;
 use crate::history::held_bytes;
 use crate::model::{Change, Revision};
+use crate::store::Batch;
 
 /// Changes read at a time, and the rest of the last one's transaction.
 pub(crate) const CHANGES_PER_READ: usize = 128;

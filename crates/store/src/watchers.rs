@@ -10,12 +10,12 @@ use std::sync::Arc;
 
 use tokio::sync::mpsc;
 
-use crate::contract::Batch;
 use crate::embedded::{WATCH_BUFFER_BATCHES, WATCH_BUFFER_BYTES};
 use crate::error::Error;
 use crate::history::held_bytes;
 use crate::model::{Change, Revision};
-use crate::recorded::Recorded;
+use crate::record::Recorded;
+use crate::store::Batch;
 use crate::watch::{Backlog, Portion, Watch};
 
 /// Changes below one prefix that became visible together, for all its watchers.

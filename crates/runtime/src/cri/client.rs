@@ -14,7 +14,7 @@ use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Request, Status};
 use tonic_prost::ProstCodec;
 
-use super::wire;
+use super::proto;
 use crate::Error;
 
 /// Largest answer, in bytes: the output of a program in a container may have twice 16 MiB.
@@ -56,9 +56,9 @@ impl Client {
     }
 
     /// `id`: the runtime's own.
-    pub async fn container_status(&self, id: &str) -> Result<wire::ContainerStatus, Error> {
-        let request = wire::ContainerStatusRequest { container_id: id.to_owned(), verbose: false };
-        let answer: wire::ContainerStatusResponse = self.runtime("ContainerStatus", request).await?;
+    pub async fn container_status(&self, id: &str) -> Result<proto::ContainerStatus, Error> {
+        let request = proto::ContainerStatusRequest { container_id: id.to_owned(), verbose: false };
+        let answer: proto::ContainerStatusResponse = self.runtime("ContainerStatus", request).await?;
         answer.status.ok_or_else(|| Error::NotFound(id.to_owned()))
     }
 
@@ -97,7 +97,7 @@ impl Client {
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
-    use super::super::wire::Empty;
+    use super::super::proto::Empty;
     use super::*;
 
     #[tokio::test(start_paused = true)]

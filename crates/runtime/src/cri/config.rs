@@ -6,7 +6,7 @@
 
 use std::path::Path;
 
-use super::wire::{self, Pairs};
+use super::proto::{self, StringMap};
 use crate::{ContainerSpec, Error, Propagation, SandboxSpec, Seccomp, linux::cgroup::CPU_PERIOD_MICROS, shim::confinement};
 
 /// Which data directory a sandbox or container belongs to.
@@ -25,43 +25,43 @@ const POD_LABELS: [&str; 3] = ["io.kubernetes.pod.name", "io.kubernetes.pod.name
 pub const POD_UID: &str = "io.kubernetes.pod.uid";
 const CONTAINER_LABEL: &str = "io.kubernetes.container.name";
 
-fn labels(root: &str, sandbox: &SandboxSpec) -> Pairs {
+fn labels(root: &str, sandbox: &SandboxSpec) -> StringMap {
     let [name, namespace, uid] = POD_LABELS.map(str::to_owned);
     [(ROOT.to_owned(), root.to_owned()), (name, sandbox.name.clone()), (namespace, sandbox.namespace.clone()), (uid, sandbox.id.clone())]
         .into()
 }
 
-fn namespaces(spec: &SandboxSpec) -> wire::NamespaceOption {
-    let pick = |host: bool| if host { wire::NAMESPACE_NODE } else { wire::NAMESPACE_POD };
+fn namespaces(spec: &SandboxSpec) -> proto::NamespaceOption {
+    let pick = |host: bool| if host { proto::NamespaceMode::Node as i32 } else { proto::NamespaceMode::Pod as i32 };
     let pid = match (spec.host_pid, spec.share_processes) {
-        (true, _) => wire::NAMESPACE_NODE,
-        (false, true) => wire::NAMESPACE_POD,
-        (false, false) => wire::NAMESPACE_CONTAINER,
+        (true, _) => proto::NamespaceMode::Node as i32,
+        (false, true) => proto::NamespaceMode::Pod as i32,
+        (false, false) => proto::NamespaceMode::Container as i32,
     };
-    wire::NamespaceOption { network: pick(!spec.own_network), pid, ipc: pick(spec.host_ipc), target_id: String::new() }
+    proto::NamespaceOption { network: pick(!spec.own_network), pid, ipc: pick(spec.host_ipc), target_id: String::new() }
 }
 
 /// `target`: the container, in the runtime's own words, whose processes this one is to see.
-pub fn see_processes_of(config: &mut wire::ContainerConfig, target: String) {
+pub fn see_processes_of(config: &mut proto::ContainerConfig, target: String) {
     let security = config.linux.as_mut().and_then(|linux| linux.security_context.as_mut());
     if let Some(namespaces) = security.and_then(|security| security.namespace_options.as_mut()) {
-        (namespaces.pid, namespaces.target_id) = (wire::NAMESPACE_TARGET, target);
+        (namespaces.pid, namespaces.target_id) = (proto::NamespaceMode::Target as i32, target);
     }
 }
 
 /// Whether this is a run of the same container that ended before the previous one: with `spec` begins a new one.
-pub fn is_outlived(container: &wire::Container, spec: &ContainerSpec) -> bool {
-    let earlier = |run: &wire::ContainerMetadata| run.name == spec.name && run.attempt.saturating_add(1) < spec.attempt;
+pub fn is_outlived(container: &proto::Container, spec: &ContainerSpec) -> bool {
+    let earlier = |run: &proto::ContainerMetadata| run.name == spec.name && run.attempt.saturating_add(1) < spec.attempt;
     container.labels.get(POD_UID) == Some(&spec.sandbox)
         && container.metadata.as_ref().is_some_and(earlier)
-        && ![wire::CONTAINER_CREATED, wire::CONTAINER_RUNNING].contains(&container.state)
+        && ![proto::CONTAINER_CREATED, proto::CONTAINER_RUNNING].contains(&container.state)
 }
 
 /// `cgroup`: the Pod's, made already.
-pub fn sandbox(root: &str, spec: &SandboxSpec, cgroup: &str) -> Result<wire::SandboxConfig, Error> {
+pub fn sandbox(root: &str, spec: &SandboxSpec, cgroup: &str) -> Result<proto::PodSandboxConfig, Error> {
     let specification = serde_json::to_string(spec).map_err(|error| Error::Failed(error.to_string()))?;
-    Ok(wire::SandboxConfig {
-        metadata: Some(wire::SandboxMetadata {
+    Ok(proto::PodSandboxConfig {
+        metadata: Some(proto::PodSandboxMetadata {
             name: spec.name.clone(),
             uid: spec.id.clone(),
             namespace: spec.namespace.clone(),
@@ -72,12 +72,12 @@ pub fn sandbox(root: &str, spec: &SandboxSpec, cgroup: &str) -> Result<wire::San
         log_directory: "/".into(),
         labels: labels(root, spec),
         annotations: [(SPECIFICATION.to_owned(), specification)].into(),
-        linux: Some(wire::LinuxSandboxConfig {
+        linux: Some(proto::LinuxPodSandboxConfig {
             cgroup_parent: cgroup.to_owned(),
-            security_context: Some(wire::SandboxSecurity {
+            security_context: Some(proto::LinuxSandboxSecurityContext {
                 namespace_options: Some(namespaces(spec)),
                 privileged: spec.privileged,
-                seccomp: Some(wire::SecurityProfile::default()),
+                seccomp: Some(proto::SecurityProfile::default()),
             }),
             sysctls: spec.sysctls.iter().cloned().collect(),
         }),
@@ -90,8 +90,8 @@ pub fn container(
     sandbox: &SandboxSpec,
     spec: &ContainerSpec,
     sources: &[std::path::PathBuf],
-    extra: Vec<wire::Mount>,
-) -> Result<wire::ContainerConfig, Error> {
+    extra: Vec<proto::Mount>,
+) -> Result<proto::ContainerConfig, Error> {
     let path = |path: &Path| {
         path.to_str()
             .map(str::to_owned)
@@ -99,14 +99,14 @@ pub fn container(
     };
     let mut mounts = extra;
     for (mount, source) in spec.mounts.iter().zip(sources) {
-        mounts.push(wire::Mount {
+        mounts.push(proto::Mount {
             container_path: mount.target.clone(),
             host_path: path(source)?,
             readonly: mount.read_only,
             propagation: match mount.propagation {
-                Propagation::Private => 0,
-                Propagation::HostToContainer => 1,
-                Propagation::Bidirectional => 2,
+                Propagation::Private => proto::MountPropagation::Private as i32,
+                Propagation::HostToContainer => proto::MountPropagation::HostToContainer as i32,
+                Propagation::Bidirectional => proto::MountPropagation::Bidirectional as i32,
             },
         });
     }
@@ -117,12 +117,12 @@ pub fn container(
     labels.insert(CONTAINER_LABEL.into(), spec.name.clone());
     labels.insert(ID.into(), spec.id.clone());
     let terminal = spec.tty.then(|| (TERMINAL.to_owned(), String::new()));
-    Ok(wire::ContainerConfig {
-        metadata: Some(wire::ContainerMetadata { name: spec.name.clone(), attempt: spec.attempt }),
-        image: Some(wire::ImageSpec { image: spec.image_id.clone() }),
+    Ok(proto::ContainerConfig {
+        metadata: Some(proto::ContainerMetadata { name: spec.name.clone(), attempt: spec.attempt }),
+        image: Some(proto::ImageSpec { image: spec.image_id.clone() }),
         command: spec.args.clone(),
         working_dir: spec.working_dir.clone(),
-        envs: spec.env.iter().map(|(key, value)| wire::KeyValue { key: key.clone(), value: value.clone() }).collect(),
+        envs: spec.env.iter().map(|(key, value)| proto::KeyValue { key: key.clone(), value: value.clone() }).collect(),
         mounts,
         labels,
         annotations: [(IMAGE.to_owned(), spec.image.clone())].into_iter().chain(terminal).collect(),
@@ -130,14 +130,14 @@ pub fn container(
         stdin: spec.stdin,
         stdin_once: spec.stdin_once,
         tty: spec.tty,
-        linux: Some(wire::LinuxContainerConfig { resources: Some(resources(spec)), security_context: Some(security(sandbox, spec)?) }),
+        linux: Some(proto::LinuxContainerConfig { resources: Some(resources(spec)), security_context: Some(security(sandbox, spec)?) }),
     })
 }
 
-fn resources(spec: &ContainerSpec) -> wire::Resources {
+fn resources(spec: &ContainerSpec) -> proto::LinuxContainerResources {
     let asked = &spec.resources;
     let quota = asked.cpu_quota_micros.unwrap_or(0);
-    wire::Resources {
+    proto::LinuxContainerResources {
         cpu_period: if quota > 0 { CPU_PERIOD_MICROS as i64 } else { 0 },
         cpu_quota: quota,
         cpu_shares: asked.cpu_shares.and_then(|shares| i64::try_from(shares).ok()).unwrap_or(0),
@@ -146,7 +146,7 @@ fn resources(spec: &ContainerSpec) -> wire::Resources {
     }
 }
 
-fn security(sandbox: &SandboxSpec, spec: &ContainerSpec) -> Result<wire::ContainerSecurity, Error> {
+fn security(sandbox: &SandboxSpec, spec: &ContainerSpec) -> Result<proto::LinuxContainerSecurityContext, Error> {
     let security = &spec.security;
     let plain = |names: &[String]| names.iter().map(|name| name.to_uppercase().trim_start_matches("CAP_").to_owned()).collect();
     let paths = |list: &[&str]| {
@@ -159,11 +159,11 @@ fn security(sandbox: &SandboxSpec, spec: &ContainerSpec) -> Result<wire::Contain
     if security.only_named_groups {
         return Err(Error::Unsupported("supplementalGroupsPolicy Strict needs piecework's own runtime".into()));
     }
-    let unconfined = || wire::SecurityProfile { profile_type: wire::PROFILE_UNCONFINED, localhost_ref: String::new() };
+    let unconfined = || proto::SecurityProfile { profile_type: proto::ProfileType::Unconfined as i32, localhost_ref: String::new() };
     let number = user.parse::<i64>().ok();
-    let value = |value: Option<i64>| value.map(|value| wire::Int64Value { value });
-    Ok(wire::ContainerSecurity {
-        capabilities: Some(wire::Capability {
+    let value = |value: Option<i64>| value.map(|value| proto::Int64Value { value });
+    Ok(proto::LinuxContainerSecurityContext {
+        capabilities: Some(proto::Capability {
             add_capabilities: plain(&security.add_capabilities),
             drop_capabilities: plain(&security.drop_capabilities),
         }),
@@ -179,10 +179,10 @@ fn security(sandbox: &SandboxSpec, spec: &ContainerSpec) -> Result<wire::Contain
         readonly_paths: paths(confinement::READ_ONLY_PATHS),
         apparmor: security.without_app_armor.then(unconfined),
         seccomp: Some(match &security.seccomp {
-            Seccomp::RuntimeDefault => wire::SecurityProfile::default(),
+            Seccomp::RuntimeDefault => proto::SecurityProfile::default(),
             Seccomp::Unconfined => unconfined(),
             Seccomp::Localhost(path) => {
-                wire::SecurityProfile { profile_type: wire::PROFILE_LOCALHOST, localhost_ref: path.display().to_string() }
+                proto::SecurityProfile { profile_type: proto::ProfileType::Localhost as i32, localhost_ref: path.display().to_string() }
             }
         }),
     })
@@ -196,23 +196,23 @@ mod tests {
 
     #[test]
     fn the_previous_run_is_kept() {
-        const EXITED: i32 = 2;
+        const EXITED: i32 = proto::ContainerState::Exited as i32;
         let spec = ContainerSpec { sandbox: "u".into(), name: "c".into(), attempt: 3, ..ContainerSpec::default() };
         let rows = [
             ("u", "c", 0, EXITED, true),
             ("u", "c", 1, EXITED, true),
-            ("u", "c", 1, wire::CONTAINER_RUNNING, false),
+            ("u", "c", 1, proto::CONTAINER_RUNNING, false),
             ("u", "c", 2, EXITED, false),
             ("u", "c", 3, EXITED, false),
             ("u", "d", 0, EXITED, false),
             ("v", "c", 0, EXITED, false),
         ];
         for (pod, name, attempt, state, outlived) in rows {
-            let container = wire::Container {
-                metadata: Some(wire::ContainerMetadata { name: name.into(), attempt }),
+            let container = proto::Container {
+                metadata: Some(proto::ContainerMetadata { name: name.into(), attempt }),
                 state,
                 labels: [(POD_UID.to_owned(), pod.to_owned())].into(),
-                ..wire::Container::default()
+                ..proto::Container::default()
             };
             assert_eq!(is_outlived(&container, &spec), outlived, "{container:?}");
         }
@@ -242,7 +242,7 @@ mod tests {
         let (resources, security) = (linux.resources.unwrap(), linux.security_context.unwrap());
         assert_eq!((resources.cpu_period, resources.cpu_quota, resources.memory_limit_in_bytes), (100_000, 50_000, 1 << 20));
         assert_eq!((security.run_as_user.unwrap().value, security.run_as_group.unwrap().value), (1000, 2000));
-        assert_eq!((security.namespace_options.unwrap().pid, security.no_new_privs), (wire::NAMESPACE_CONTAINER, true));
+        assert_eq!((security.namespace_options.unwrap().pid, security.no_new_privs), (proto::NamespaceMode::Container as i32, true));
         assert_eq!(security.capabilities.unwrap().add_capabilities, ["NET_ADMIN"]);
         assert!(security.masked_paths.contains(&"/proc/kcore".to_owned()));
         let named_group = ContainerSpec { user: "app:audio".into(), ..spec };

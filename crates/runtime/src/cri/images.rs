@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use serde::Deserialize;
 
-use super::{CriRuntime, wire};
+use super::{CriRuntime, proto};
 use crate::Error;
 
 /// An image that the container runtime has.
@@ -64,7 +64,7 @@ struct Configuration {
     stop_signal: Option<String>,
 }
 
-fn described(image: wire::Image, info: &BTreeMap<String, String>) -> Result<RuntimeImage, Error> {
+fn described(image: proto::Image, info: &BTreeMap<String, String>) -> Result<RuntimeImage, Error> {
     let unreadable = |error: serde_json::Error| Error::Failed(format!("the configuration of image {} cannot be read: {error}", image.id));
     let info: Info = info.get("info").map(|text| serde_json::from_str(text)).transpose().map_err(unreadable)?.unwrap_or_default();
     let config = info.image_spec.config;
@@ -82,28 +82,28 @@ fn described(image: wire::Image, info: &BTreeMap<String, String>) -> Result<Runt
     })
 }
 
-fn named(image: &str) -> Option<wire::ImageSpec> {
-    Some(wire::ImageSpec { image: image.to_owned() })
+fn named(image: &str) -> Option<proto::ImageSpec> {
+    Some(proto::ImageSpec { image: image.to_owned() })
 }
 
 #[async_trait::async_trait]
 impl RuntimeImages for CriRuntime {
     async fn image(&self, reference: &str) -> Result<Option<RuntimeImage>, Error> {
-        let request = wire::ImageStatusRequest { image: named(reference), verbose: true };
-        let answer: wire::ImageStatusResponse = self.client.images("ImageStatus", request).await?;
+        let request = proto::ImageStatusRequest { image: named(reference), verbose: true };
+        let answer: proto::ImageStatusResponse = self.client.images("ImageStatus", request).await?;
         answer.image.map(|image| described(image, &answer.info)).transpose()
     }
 
     async fn pull_image(&self, reference: &str, credentials: &[(String, String)]) -> Result<RuntimeImage, Error> {
         // An empty user marks an OAuth 2 refresh token.
         let tries = credentials.iter().cloned().map(|(username, secret)| match username.is_empty() {
-            true => Some(wire::AuthConfig { identity_token: secret, ..Default::default() }),
-            false => Some(wire::AuthConfig { username, password: secret, ..Default::default() }),
+            true => Some(proto::AuthConfig { identity_token: secret, ..Default::default() }),
+            false => Some(proto::AuthConfig { username, password: secret, ..Default::default() }),
         });
         let mut refused = None;
         for auth in tries.chain([None]) {
-            let request = wire::PullImageRequest { image: named(reference), auth };
-            match self.client.patient().images::<_, wire::PullImageResponse>("PullImage", request).await {
+            let request = proto::PullImageRequest { image: named(reference), auth };
+            match self.client.patient().images::<_, proto::PullImageResponse>("PullImage", request).await {
                 Ok(pulled) => {
                     let id = pulled.image_ref;
                     return self.image(&id).await?.ok_or_else(|| Error::Failed(format!("image {id} is gone again")));
@@ -117,12 +117,12 @@ impl RuntimeImages for CriRuntime {
     }
 
     async fn list_images(&self) -> Result<Vec<RuntimeImage>, Error> {
-        let answer: wire::ListImagesResponse = self.client.images("ListImages", wire::Empty {}).await?;
+        let answer: proto::ListImagesResponse = self.client.images("ListImages", proto::Empty {}).await?;
         answer.images.into_iter().map(|image| described(image, &BTreeMap::new())).collect()
     }
 
     async fn remove_image(&self, id: &str) -> Result<(), Error> {
-        self.client.images::<_, wire::Empty>("RemoveImage", wire::RemoveImageRequest { image: named(id) }).await.map(drop)
+        self.client.images::<_, proto::Empty>("RemoveImage", proto::RemoveImageRequest { image: named(id) }).await.map(drop)
     }
 }
 
@@ -135,7 +135,7 @@ mod tests {
     fn what_the_runtime_tells_of_an_image() {
         let text = r#"{"chainID":"sha256:2","imageSpec":{"architecture":"amd64","config":{"Env":["PATH=/bin"],"Cmd":["sh"],"User":"app","StopSignal":"SIGINT"}}}"#;
         let image =
-            wire::Image { id: "sha256:1".into(), repo_tags: vec!["docker.io/library/a:1".into()], size: 7, ..wire::Image::default() };
+            proto::Image { id: "sha256:1".into(), repo_tags: vec!["docker.io/library/a:1".into()], size: 7, ..proto::Image::default() };
         let found = described(image.clone(), &BTreeMap::from([("info".to_owned(), text.to_owned())])).unwrap();
         assert_eq!(
             (found.id.as_str(), found.cmd, found.env, found.user.as_str()),

@@ -12,7 +12,7 @@ use std::{
 
 use tokio::sync::watch;
 
-use super::{client::Client, relist::States, wire};
+use super::{client::Client, proto, relist::States};
 use crate::{Error, error::Context as _, linux::blocking, log_rotation};
 
 struct Log {
@@ -27,7 +27,7 @@ pub async fn rotate_all(client: Client, mut listed: watch::Receiver<Arc<States>>
     while listed.changed().await.is_ok() {
         let states = Arc::clone(&listed.borrow_and_update());
         logs.retain(|id, _| states.contains_key(id));
-        for (id, _) in states.iter().filter(|(_, state)| **state == wire::CONTAINER_RUNNING) {
+        for (id, _) in states.iter().filter(|(_, state)| **state == proto::CONTAINER_RUNNING) {
             // Mostly it has just ended.
             if let Err(error) = rotate(&client, id, &mut logs).await {
                 tracing::debug!(id, %error, "a log was not rotated; trying again");
@@ -43,7 +43,7 @@ async fn rotate(client: &Client, id: &str, logs: &mut BTreeMap<String, Log>) -> 
     };
     let (path, was_reopened) = (log.path.clone(), std::mem::take(&mut log.is_reopened));
     if blocking(move || rotate_if_full(&path, was_reopened).context(|| format!("rotate {}", path.display()))).await? {
-        client.runtime::<_, wire::Empty>("ReopenContainerLog", wire::ContainerId { container_id: id.to_owned() }).await?;
+        client.runtime::<_, proto::Empty>("ReopenContainerLog", proto::ContainerId { container_id: id.to_owned() }).await?;
     }
     log.is_reopened = true;
     Ok(())

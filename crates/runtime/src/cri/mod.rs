@@ -9,15 +9,15 @@
 mod cgroups;
 mod client;
 mod config;
-mod files;
 pub mod images;
-mod logs;
+mod log_rotation;
+mod pod_files;
+mod proto;
 mod readiness;
 mod relist;
-mod services;
+mod service_network;
 mod stop_signal;
 mod streams;
-mod wire;
 
 use std::{
     collections::BTreeMap,
@@ -31,7 +31,7 @@ use jiff::Timestamp;
 use piecework_streaming::Streams;
 use tokio::sync::watch;
 
-use self::{client::Client, files::Files, relist::States};
+use self::{client::Client, pod_files::Files, relist::States};
 use crate::{
     ContainerSpec, ContainerState, ContainerStatus, Duplex, Error, ExecSpec, Exit, Process, Runtime, SandboxSpec, SandboxStatus,
     SandboxUsage, clock,
@@ -67,8 +67,8 @@ impl CriRuntime {
     /// When nobody answers on the socket, or the runtime says that it is not ready for containers.
     pub async fn open(socket: &Path, root: &Path) -> Result<Arc<Self>, Error> {
         let client = Client::new(socket);
-        let version: wire::VersionResponse = client.runtime("Version", wire::Empty {}).await?;
-        if let Some(why) = readiness::obstacle(&client.runtime("Status", wire::StatusRequest { verbose: true }).await?) {
+        let version: proto::VersionResponse = client.runtime("Version", proto::Empty {}).await?;
+        if let Some(why) = readiness::obstacle(&client.runtime("Status", proto::StatusRequest { verbose: true }).await?) {
             return Err(Error::Unsupported(format!("the container runtime at {} {why}", socket.display())));
         }
         std::fs::create_dir_all(root).context(|| format!("make {}", root.display()))?;
@@ -77,7 +77,7 @@ impl CriRuntime {
         let states = relist::start(client.clone(), root.clone());
         let version = format!("{}://{}", version.runtime_name, version.runtime_version);
         let known = sandboxes(&client, &root, None).await?;
-        let addresses = services::addresses(&known);
+        let addresses = service_network::addresses(&known);
         let (used, its_directories) = (addresses.values().copied().collect(), directories.clone());
         let network = blocking(move || {
             let network = Network::new(its_directories, used)?;
@@ -102,7 +102,9 @@ impl CriRuntime {
     /// If the runtime is unreachable or fails to stop a sandbox.
     pub async fn stop_sandboxes(&self) -> Result<(), Error> {
         for sandbox in self.sandboxes(None).await? {
-            unless_gone(self.client.runtime::<_, wire::Empty>("StopPodSandbox", wire::SandboxId { pod_sandbox_id: sandbox.id }).await)?;
+            unless_gone(
+                self.client.runtime::<_, proto::Empty>("StopPodSandbox", proto::PodSandboxId { pod_sandbox_id: sandbox.id }).await,
+            )?;
         }
         Ok(())
     }
@@ -135,20 +137,20 @@ impl CriRuntime {
         .await
     }
 
-    async fn sandboxes(&self, uid: Option<&str>) -> Result<Vec<wire::Sandbox>, Error> {
+    async fn sandboxes(&self, uid: Option<&str>) -> Result<Vec<proto::PodSandbox>, Error> {
         sandboxes(&self.client, &self.root, uid).await
     }
 
-    async fn sandbox_status(&self, id: &str) -> Result<wire::SandboxStatus, Error> {
-        let request = wire::SandboxId { pod_sandbox_id: id.to_owned() };
-        let answer: wire::SandboxStatusResponse = self.client.runtime("PodSandboxStatus", request).await?;
+    async fn sandbox_status(&self, id: &str) -> Result<proto::PodSandboxStatus, Error> {
+        let request = proto::PodSandboxId { pod_sandbox_id: id.to_owned() };
+        let answer: proto::PodSandboxStatusResponse = self.client.runtime("PodSandboxStatus", request).await?;
         answer.status.ok_or_else(|| Error::NotFound(id.to_owned()))
     }
 
-    async fn remove_one(&self, sandbox: &wire::Sandbox) -> Result<(), Error> {
-        let named = || wire::SandboxId { pod_sandbox_id: sandbox.id.clone() };
+    async fn remove_one(&self, sandbox: &proto::PodSandbox) -> Result<(), Error> {
+        let named = || proto::PodSandboxId { pod_sandbox_id: sandbox.id.clone() };
         for call in ["StopPodSandbox", "RemovePodSandbox"] {
-            match self.client.runtime::<_, wire::Empty>(call, named()).await {
+            match self.client.runtime::<_, proto::Empty>(call, named()).await {
                 Ok(_) | Err(Error::NotFound(_)) => {}
                 Err(error) => return Err(error),
             }
@@ -157,7 +159,7 @@ impl CriRuntime {
     }
 
     /// The runtime's container of this id.
-    async fn find(&self, id: &str) -> Result<wire::Container, Error> {
+    async fn find(&self, id: &str) -> Result<proto::Container, Error> {
         let all = relist::list(&self.client, &self.root).await?;
         all.into_iter()
             .find(|container| container.labels.get(config::ID).is_some_and(|known| known == id))
@@ -165,9 +167,9 @@ impl CriRuntime {
     }
 
     /// The same, if it runs.
-    async fn running(&self, id: &str) -> Result<wire::Container, Error> {
+    async fn running(&self, id: &str) -> Result<proto::Container, Error> {
         let own = self.find(id).await?;
-        if own.state == wire::CONTAINER_RUNNING { Ok(own) } else { Err(Error::NotFound(id.to_owned())) }
+        if own.state == proto::CONTAINER_RUNNING { Ok(own) } else { Err(Error::NotFound(id.to_owned())) }
     }
 
     async fn status_of(&self, own: &str, sandbox: &str) -> Result<ContainerStatus, Error> {
@@ -176,7 +178,7 @@ impl CriRuntime {
         let metadata = status.metadata.clone().unwrap_or_default();
         let state = match status.state {
             // One that is unknown may still run; who waits for it ends it.
-            wire::CONTAINER_RUNNING | wire::CONTAINER_CREATED | wire::CONTAINER_UNKNOWN => {
+            proto::CONTAINER_RUNNING | proto::CONTAINER_CREATED | proto::CONTAINER_UNKNOWN => {
                 ContainerState::Running { started_at: time(status.started_at).unwrap_or_else(clock::now) }
             }
             _ => {
@@ -196,7 +198,7 @@ impl CriRuntime {
 
     /// What has become of a container that was asked to start. None: it is still only made.
     async fn after_start(&self, spec: &ContainerSpec, own: &str, refused: Option<&Error>) -> Result<Option<ContainerStatus>, Error> {
-        if refused.is_some() && self.find(&spec.id).await?.state == wire::CONTAINER_CREATED {
+        if refused.is_some() && self.find(&spec.id).await?.state == proto::CONTAINER_CREATED {
             return Ok(None);
         }
         let mut status = self.status_of(own, &spec.sandbox).await?;
@@ -207,14 +209,14 @@ impl CriRuntime {
     }
 
     /// The Pod's uid by which its containers are known, and its address.
-    async fn sandbox_of(&self, sandbox: &wire::Sandbox) -> Result<SandboxStatus, Error> {
+    async fn sandbox_of(&self, sandbox: &proto::PodSandbox) -> Result<SandboxStatus, Error> {
         let status = self.sandbox_status(&sandbox.id).await?;
         let ip = status.network.map(|network| network.ip).filter(|ip| !ip.is_empty());
         let id = uid_of(sandbox).to_owned();
         Ok(SandboxStatus { id, ip, created_at: time(status.created_at).unwrap_or_else(clock::now), containers: BTreeMap::new() })
     }
 
-    async fn make_sandbox(&self, spec: &SandboxSpec) -> Result<wire::Sandbox, Error> {
+    async fn make_sandbox(&self, spec: &SandboxSpec) -> Result<proto::PodSandbox, Error> {
         let (layout, cgroup, resources) = (self.layout.clone(), self.directories.cgroup_sandbox(&spec.id), spec.resources.clone());
         let (made, Files(directory)) = (cgroup.clone(), self.files(&spec.id)?);
         blocking(move || {
@@ -226,10 +228,11 @@ impl CriRuntime {
         .await?;
         let mut config = config::sandbox(&self.root, spec, &cgroup)?;
         let address = self.reserve(spec).await?;
-        config.annotations.extend(address.map(|address| (services::ADDRESS.to_owned(), address.to_string())));
+        config.annotations.extend(address.map(|address| (service_network::ADDRESS.to_owned(), address.to_string())));
         let (metadata, annotations) = (config.metadata.clone(), config.annotations.clone());
-        let started: wire::SandboxId = self.client.runtime("RunPodSandbox", wire::RunSandboxRequest { config: Some(config) }).await?;
-        Ok(wire::Sandbox { id: started.pod_sandbox_id, metadata, state: wire::SANDBOX_READY, annotations })
+        let started: proto::PodSandboxId =
+            self.client.runtime("RunPodSandbox", proto::RunPodSandboxRequest { config: Some(config) }).await?;
+        Ok(proto::PodSandbox { id: started.pod_sandbox_id, metadata, state: proto::SANDBOX_READY, annotations })
     }
 
     /// Of a container that is restarted for ever the machine would fill: as with the kubelet, one ended run is kept.
@@ -237,7 +240,7 @@ impl CriRuntime {
         let mut all = relist::list(&self.client, &self.root).await?;
         all.retain(|container| config::is_outlived(container, spec));
         for container in all {
-            self.client.runtime::<_, wire::Empty>("RemoveContainer", wire::ContainerId { container_id: container.id }).await?;
+            self.client.runtime::<_, proto::Empty>("RemoveContainer", proto::ContainerId { container_id: container.id }).await?;
             if let Some(id) = container.labels.get(config::ID).cloned() {
                 let files = self.files(&spec.sandbox)?;
                 blocking(move || files.forget(&id)).await?;
@@ -254,7 +257,7 @@ impl CriRuntime {
         }
         let sandboxes = self.sandboxes(Some(&spec.sandbox)).await?;
         let sandbox =
-            sandboxes.iter().find(|sandbox| sandbox.state == wire::SANDBOX_READY).ok_or_else(|| Error::NotFound(spec.sandbox.clone()))?;
+            sandboxes.iter().find(|sandbox| sandbox.state == proto::SANDBOX_READY).ok_or_else(|| Error::NotFound(spec.sandbox.clone()))?;
         let status = self.sandbox_status(&sandbox.id).await?;
         let text = status.annotations.get(config::SPECIFICATION).map(String::as_str).unwrap_or_default();
         let sandbox_spec: SandboxSpec =
@@ -272,27 +275,27 @@ impl CriRuntime {
         }
         // A privileged container may have been added to a Pod that had none: the runtime asks for it here.
         let sandbox_spec = SandboxSpec { privileged: sandbox_spec.privileged || spec.security.privileged, ..sandbox_spec };
-        let request = wire::CreateContainerRequest {
+        let request = proto::CreateContainerRequest {
             pod_sandbox_id: sandbox.id.clone(),
             config: Some(config),
             sandbox_config: Some(config::sandbox(&self.root, &sandbox_spec, &self.directories.cgroup_sandbox(&spec.sandbox))?),
         };
-        let created: wire::ContainerId = self.client.runtime("CreateContainer", request).await?;
+        let created: proto::ContainerId = self.client.runtime("CreateContainer", request).await?;
         Ok(created.container_id)
     }
 }
 
 /// The runtime's sandboxes of one Pod, or of all.
-async fn sandboxes(client: &Client, root: &str, uid: Option<&str>) -> Result<Vec<wire::Sandbox>, Error> {
+async fn sandboxes(client: &Client, root: &str, uid: Option<&str>) -> Result<Vec<proto::PodSandbox>, Error> {
     let label_selector = [(config::ROOT.to_owned(), root.to_owned())].into();
-    let request = wire::ListSandboxesRequest { filter: Some(wire::SandboxFilter { label_selector }) };
-    let mut all: Vec<wire::Sandbox> = client.runtime::<_, wire::ListSandboxesResponse>("ListPodSandbox", request).await?.items;
+    let request = proto::ListPodSandboxRequest { filter: Some(proto::PodSandboxFilter { label_selector }) };
+    let mut all: Vec<proto::PodSandbox> = client.runtime::<_, proto::ListPodSandboxResponse>("ListPodSandbox", request).await?.items;
     all.retain(|sandbox| uid.is_none_or(|uid| uid_of(sandbox) == uid));
     Ok(all)
 }
 
 /// Of its Pod.
-fn uid_of(sandbox: &wire::Sandbox) -> &str {
+fn uid_of(sandbox: &proto::PodSandbox) -> &str {
     sandbox.metadata.as_ref().map_or("", |metadata| &metadata.uid)
 }
 
@@ -314,7 +317,7 @@ fn time(nanoseconds: i64) -> Option<Timestamp> {
     Timestamp::from_nanosecond(nanoseconds.into()).ok().filter(|_| nanoseconds > 0)
 }
 
-fn exit(status: &wire::ContainerStatus, message: String) -> Exit {
+fn exit(status: &proto::ContainerStatus, message: String) -> Exit {
     let finished_at = time(status.finished_at).unwrap_or_else(clock::now);
     // Containerd's words for a program that could not be executed.
     if status.reason == "StartError" || status.started_at == 0 {
@@ -339,7 +342,7 @@ impl Runtime for CriRuntime {
     }
 
     async fn obstacle(&self) -> Option<String> {
-        match self.client.runtime("Status", wire::StatusRequest { verbose: false }).await {
+        match self.client.runtime("Status", proto::StatusRequest { verbose: false }).await {
             Ok(answer) => readiness::obstacle(&answer).map(|why| format!("the container runtime {why}")),
             Err(error) => Some(error.to_string()),
         }
@@ -348,7 +351,7 @@ impl Runtime for CriRuntime {
     async fn create_sandbox(&self, spec: &SandboxSpec) -> Result<SandboxStatus, Error> {
         let mut ready = None;
         for sandbox in self.sandboxes(Some(&spec.id)).await? {
-            if sandbox.state == wire::SANDBOX_READY && ready.is_none() {
+            if sandbox.state == proto::SANDBOX_READY && ready.is_none() {
                 ready = Some(sandbox);
             } else {
                 // Its processes are gone, after a reboot for example; so are those of its containers.
@@ -380,12 +383,13 @@ impl Runtime for CriRuntime {
     async fn start_container(&self, spec: &ContainerSpec) -> Result<ContainerStatus, Error> {
         let (own, state) = match self.find(&spec.id).await {
             Ok(known) => (known.id, known.state),
-            Err(Error::NotFound(_)) => (self.create(spec).await?, wire::CONTAINER_CREATED),
+            Err(Error::NotFound(_)) => (self.create(spec).await?, proto::CONTAINER_CREATED),
             Err(error) => return Err(error),
         };
         let mut refused = None;
-        if state == wire::CONTAINER_CREATED {
-            refused = self.client.runtime::<_, wire::Empty>("StartContainer", wire::ContainerId { container_id: own.clone() }).await.err();
+        if state == proto::CONTAINER_CREATED {
+            refused =
+                self.client.runtime::<_, proto::Empty>("StartContainer", proto::ContainerId { container_id: own.clone() }).await.err();
         }
         // An error would say that nothing runs, and the runtime may only have been restarted meanwhile.
         let outcome = async {
@@ -408,7 +412,7 @@ impl Runtime for CriRuntime {
         let sandbox = self.sandbox_uid(&own);
         let mut listed = Some(own.state);
         loop {
-            if listed == Some(wire::CONTAINER_UNKNOWN) {
+            if listed == Some(proto::CONTAINER_UNKNOWN) {
                 self.signal_container(id, libc::SIGKILL).await?;
             }
             let status = self.status_of(&own.id, &sandbox).await?;
@@ -419,7 +423,7 @@ impl Runtime for CriRuntime {
             loop {
                 states.changed().await.map_err(|_| Error::Failed("containers are not listed any more".into()))?;
                 let now = states.borrow_and_update().as_ref().map(|states| states.get(&own.id).copied());
-                if let Some(other) = now.filter(|state| *state != Some(wire::CONTAINER_RUNNING)) {
+                if let Some(other) = now.filter(|state| *state != Some(proto::CONTAINER_RUNNING)) {
                     listed = other;
                     break;
                 }
@@ -429,9 +433,9 @@ impl Runtime for CriRuntime {
 
     async fn signal_container(&self, id: &str, signal: i32) -> Result<(), Error> {
         let own = self.find(id).await?;
-        let request = |timeout| wire::StopContainerRequest { container_id: own.id.clone(), timeout };
+        let request = |timeout| proto::StopContainerRequest { container_id: own.id.clone(), timeout };
         if signal == libc::SIGKILL {
-            return self.client.runtime::<_, wire::Empty>("StopContainer", request(0)).await.map(drop);
+            return self.client.runtime::<_, proto::Empty>("StopContainer", request(0)).await.map(drop);
         }
         if signal != crate::SIGNAL_OF_IMAGE && self.signal_directly(&own.id, signal).await {
             return Ok(());
@@ -439,7 +443,7 @@ impl Runtime for CriRuntime {
         // The runtime sends the stop signal of the image, and answers when the container has ended.
         let (client, request) = (self.client.patient(), request(POLITE_SECONDS));
         tokio::spawn(async move {
-            if let Err(error) = client.runtime::<_, wire::Empty>("StopContainer", request).await {
+            if let Err(error) = client.runtime::<_, proto::Empty>("StopContainer", request).await {
                 tracing::debug!(%error, "a container was not stopped politely");
             }
         });
@@ -451,7 +455,7 @@ impl Runtime for CriRuntime {
         if spec.ends_with_caller {
             return Ok(streams::whole(&self.client, own.id, spec.args.clone()));
         }
-        let request = wire::ExecRequest {
+        let request = proto::ExecRequest {
             container_id: own.id,
             cmd: spec.args.clone(),
             tty: spec.tty,
@@ -459,7 +463,7 @@ impl Runtime for CriRuntime {
             stdout: true,
             stderr: !spec.tty,
         };
-        let at: wire::StreamsAt = self.client.runtime("Exec", request).await?;
+        let at: proto::StreamingResponse = self.client.runtime("Exec", request).await?;
         streams::join(&at.url, Streams { stdin: spec.stdin, stdout: true, stderr: !spec.tty, tty: spec.tty }).await
     }
 
@@ -470,8 +474,8 @@ impl Runtime for CriRuntime {
     async fn attach(&self, id: &str, stdin: bool) -> Result<Process, Error> {
         let own = self.running(id).await?;
         let tty = own.annotations.contains_key(config::TERMINAL);
-        let request = wire::AttachRequest { container_id: own.id, stdin, tty, stdout: true, stderr: !tty };
-        let at: wire::StreamsAt = self.client.runtime("Attach", request).await?;
+        let request = proto::AttachRequest { container_id: own.id, stdin, tty, stdout: true, stderr: !tty };
+        let at: proto::StreamingResponse = self.client.runtime("Attach", request).await?;
         streams::join(&at.url, Streams { stdin, stdout: true, stderr: !tty, tty }).await
     }
 
@@ -522,7 +526,7 @@ impl Runtime for CriRuntime {
         for container in relist::list(&self.client, &self.root).await? {
             let Some(uid) = uids.get(&container.pod_sandbox_id) else { continue };
             // Made but not started: nothing of it has run.
-            if container.state == wire::CONTAINER_CREATED {
+            if container.state == proto::CONTAINER_CREATED {
                 continue;
             }
             let Some(status) = unless_gone(self.status_of(&container.id, uid).await)? else { continue };
@@ -536,7 +540,7 @@ impl Runtime for CriRuntime {
 
 impl CriRuntime {
     /// The Pod of a container.
-    fn sandbox_uid(&self, container: &wire::Container) -> String {
+    fn sandbox_uid(&self, container: &proto::Container) -> String {
         container.labels.get(config::POD_UID).cloned().unwrap_or_default()
     }
 }

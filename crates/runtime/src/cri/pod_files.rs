@@ -11,7 +11,7 @@ use std::{
 
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 
-use super::wire;
+use super::proto;
 use piecework_fs::remove_tree;
 
 use crate::{ContainerSpec, Error, SandboxSpec, error::Context as _, linux, shim::sub_path};
@@ -61,11 +61,11 @@ impl Files {
     }
 
     /// Mounts of every container of the sandbox.
-    fn etc_mounts(&self) -> Vec<wire::Mount> {
-        let name = |name: &str| wire::Mount {
+    fn etc_mounts(&self) -> Vec<proto::Mount> {
+        let name = |name: &str| proto::Mount {
             container_path: format!("/etc/{name}"),
             host_path: self.0.join(ETC).join(name).display().to_string(),
-            ..wire::Mount::default()
+            ..proto::Mount::default()
         };
         ["hostname", "hosts", "resolv.conf"].map(name).into()
     }
@@ -75,14 +75,14 @@ impl Files {
     }
 
     /// The mounts beside those of the specification. Blocks.
-    pub fn prepare(&self, spec: &ContainerSpec) -> Result<Vec<wire::Mount>, Error> {
+    pub fn prepare(&self, spec: &ContainerSpec) -> Result<Vec<proto::Mount>, Error> {
         let mut mounts = self.etc_mounts();
         if let Some(target) = &spec.termination_message_path {
             let path = self.message(&spec.id);
             let step = || format!("make {}", path.display());
             fs::write(&path, b"").context(step)?;
             fs::set_permissions(&path, fs::Permissions::from_mode(0o666)).context(step)?;
-            mounts.push(wire::Mount { container_path: target.clone(), host_path: path.display().to_string(), ..wire::Mount::default() });
+            mounts.push(proto::Mount { container_path: target.clone(), host_path: path.display().to_string(), ..proto::Mount::default() });
         }
         Ok(mounts)
     }

@@ -4,7 +4,7 @@
 
 use serde_json::Value;
 
-use super::wire::StatusResponse;
+use super::proto::StatusResponse;
 
 /// The conditions of the CRI itself. Runtimes have more, which only inform (`ContainerdHasNoDeprecationWarnings`).
 const REQUIRED: [&str; 2] = ["RuntimeReady", "NetworkReady"];
@@ -23,7 +23,7 @@ pub fn obstacle(answer: &StatusResponse) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::wire::{RuntimeCondition, RuntimeStatus};
+    use super::super::proto::{RuntimeCondition, RuntimeStatus};
     use super::*;
 
     #[test]

@@ -7,7 +7,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use tokio::sync::watch;
 
-use super::{client::Client, config, logs, wire};
+use super::{client::Client, config, log_rotation, proto};
 
 /// How often containers are listed while somebody waits for one (the kubelet's period).
 pub const RELIST_PERIOD: Duration = Duration::from_secs(1);
@@ -19,7 +19,7 @@ pub type States = BTreeMap<String, i32>;
 pub fn start(client: Client, root: String) -> watch::Receiver<Option<Arc<States>>> {
     let (sender, receiver) = watch::channel(None);
     let of_logs = watch::Sender::default();
-    tokio::spawn(logs::rotate_all(client.clone(), of_logs.subscribe()));
+    tokio::spawn(log_rotation::rotate_all(client.clone(), of_logs.subscribe()));
     tokio::spawn(async move {
         loop {
             tokio::time::sleep(RELIST_PERIOD).await;
@@ -42,9 +42,9 @@ pub fn start(client: Client, root: String) -> watch::Receiver<Option<Arc<States>
     receiver
 }
 
-pub async fn list(client: &Client, root: &str) -> Result<Vec<wire::Container>, crate::Error> {
+pub async fn list(client: &Client, root: &str) -> Result<Vec<proto::Container>, crate::Error> {
     let label_selector = [(config::ROOT.to_owned(), root.to_owned())].into();
-    let request = wire::ListContainersRequest { filter: Some(wire::ContainerFilter { label_selector }) };
-    let answer: wire::ListContainersResponse = client.runtime("ListContainers", request).await?;
+    let request = proto::ListContainersRequest { filter: Some(proto::ContainerFilter { label_selector }) };
+    let answer: proto::ListContainersResponse = client.runtime("ListContainers", request).await?;
     Ok(answer.containers)
 }

@@ -16,7 +16,7 @@ use std::{
 use nix::sched::{CloneFlags, setns};
 use serde_json::Value;
 
-use super::{CriRuntime, blocking, uid_of, wire};
+use super::{CriRuntime, blocking, proto, uid_of};
 use crate::{
     Error, SandboxSpec,
     error::Context as _,
@@ -27,12 +27,12 @@ use crate::{
 pub const ADDRESS: &str = "piecework.dev/services-address";
 
 /// Those in use, by Pod.
-pub fn addresses(sandboxes: &[wire::Sandbox]) -> BTreeMap<String, Ipv4Addr> {
+pub fn addresses(sandboxes: &[proto::PodSandbox]) -> BTreeMap<String, Ipv4Addr> {
     sandboxes.iter().filter_map(|sandbox| Some((uid_of(sandbox).to_owned(), address(&sandbox.annotations)?))).collect()
 }
 
 /// The address that a sandbox was given, if any.
-fn address(annotations: &wire::Pairs) -> Option<Ipv4Addr> {
+fn address(annotations: &proto::StringMap) -> Option<Ipv4Addr> {
     annotations.get(ADDRESS)?.parse().ok()
 }
 
@@ -49,8 +49,8 @@ impl CriRuntime {
         Ok(address)
     }
 
-    async fn verbose(&self, sandbox: &str) -> Result<wire::SandboxStatusResponse, Error> {
-        let request = wire::SandboxStatusRequest { pod_sandbox_id: sandbox.to_owned(), verbose: true };
+    async fn verbose(&self, sandbox: &str) -> Result<proto::PodSandboxStatusResponse, Error> {
+        let request = proto::PodSandboxStatusRequest { pod_sandbox_id: sandbox.to_owned(), verbose: true };
         self.client.runtime("PodSandboxStatus", request).await
     }
 
@@ -96,7 +96,7 @@ impl CriRuntime {
 }
 
 /// Where containerd and CRI-O say it is, among much else that only a verbose answer has.
-fn network_namespace(info: &wire::Pairs) -> Option<PathBuf> {
+fn network_namespace(info: &proto::StringMap) -> Option<PathBuf> {
     let info: Value = serde_json::from_str(info.get("info")?).ok()?;
     let namespaces = info["runtimeSpec"]["linux"]["namespaces"].as_array()?;
     let network = namespaces.iter().find(|namespace| namespace["type"] == "network")?;

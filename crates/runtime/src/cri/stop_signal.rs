@@ -7,20 +7,20 @@ use std::{fs, io, os::fd::AsFd};
 
 use serde_json::Value;
 
-use super::{CriRuntime, wire};
+use super::{CriRuntime, proto};
 use crate::linux::process;
 
 impl CriRuntime {
     /// `container`: the runtime's own id. False: its first process is not known, or none that this one sees.
     pub(super) async fn signal_directly(&self, container: &str, signal: i32) -> bool {
-        let request = wire::ContainerStatusRequest { container_id: container.to_owned(), verbose: true };
-        let answer = self.client.runtime::<_, wire::ContainerStatusResponse>("ContainerStatus", request).await;
+        let request = proto::ContainerStatusRequest { container_id: container.to_owned(), verbose: true };
+        let answer = self.client.runtime::<_, proto::ContainerStatusResponse>("ContainerStatus", request).await;
         answer.ok().and_then(|answer| first_process(&answer.info)).is_some_and(|pid| send(pid, container, signal).unwrap_or(false))
     }
 }
 
 /// As containerd and CRI-O tell it in a verbose answer; they say 0 of a container that does not run.
-fn first_process(info: &wire::Pairs) -> Option<i32> {
+fn first_process(info: &proto::StringMap) -> Option<i32> {
     let info: Value = serde_json::from_str(info.get("info")?).ok()?;
     i32::try_from(info["pid"].as_i64()?).ok().filter(|pid| *pid > 0)
 }

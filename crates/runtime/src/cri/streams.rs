@@ -17,7 +17,7 @@ use tokio::{
     sync::{oneshot, watch},
 };
 
-use super::{client::Client, wire};
+use super::{client::Client, proto};
 use crate::{Error, Input, Output, Process, Terminal, error::Context as _};
 
 /// Bytes of one direction on their way.
@@ -39,19 +39,19 @@ pub async fn join(url: &str, wanted: Streams) -> Result<Process, Error> {
 
 /// A program whose output comes when it has ended: what probes and hooks need, without a connection for each.
 pub fn whole(client: &Client, container_id: String, cmd: Vec<String>) -> Process {
-    let (client, request) = (client.patient(), wire::ExecSyncRequest { container_id, cmd });
+    let (client, request) = (client.patient(), proto::ExecSyncRequest { container_id, cmd });
     let (mut out, stdout) = duplex(PIPE_BYTES);
     let (mut err, stderr) = duplex(PIPE_BYTES);
     let (mut ended, exit) = oneshot::channel();
     tokio::spawn(async move {
-        let result: Result<wire::ExecSyncResponse, Error> = tokio::select! {
+        let result: Result<proto::ExecSyncResponse, Error> = tokio::select! {
             biased;
             // Nobody waits any more: without the call the runtime ends the program.
             () = ended.closed() => return,
             result = client.runtime("ExecSync", request) => result,
         };
         let answer = result.map(|answer| {
-            let wire::ExecSyncResponse { stdout, stderr, exit_code } = answer;
+            let proto::ExecSyncResponse { stdout, stderr, exit_code } = answer;
             tokio::spawn(async move { out.write_all(&stdout).await });
             tokio::spawn(async move { err.write_all(&stderr).await });
             exit_code

@@ -10,9 +10,9 @@ use std::time::Duration;
 use rusqlite::{Connection, OpenFlags, OptionalExtension, params};
 
 use super::DATABASE_FILE;
-use super::database::{Database, connect};
 use super::directory_lock::{self, DirectoryLock};
-use crate::error::Error;
+use super::sqlite::database::{Database, connect};
+use crate::error::{BackupError, Error};
 use crate::model::Revision;
 
 /// Revisions that a server may have given out after a backup was made; a restored store goes on above them.
@@ -25,16 +25,16 @@ pub type Attachment = (String, String);
 
 /// Copies the store of `directory`, also while a server uses it, into the new file `to` (mode 0600).
 ///
-/// Errors: `Backend` when there is no store, or `to` exists, or cannot be written.
+/// Errors: `Backup` when there is no store or `to` exists; `Backend` when `to` cannot be written.
 pub fn backup(directory: &Path, to: &Path, attachments: &[Attachment]) -> Result<(), Error> {
     let source = directory.join(DATABASE_FILE);
     let failed = |cause: rusqlite::Error| Error::backend(&format!("back up {}", source.display()), cause);
     let cannot = |cause: std::io::Error| Error::backend(&format!("write {}", to.display()), cause);
     if !source.exists() {
-        return Err(Error::Backend(format!("{} is no store", directory.display())));
+        return Err(Error::Backup(BackupError::StoreNotFound(directory.to_owned())));
     }
     if to.try_exists().map_err(cannot)? {
-        return Err(Error::Backend(format!("{} exists", to.display())));
+        return Err(Error::Backup(BackupError::FileExists(to.to_owned())));
     }
     let mut name = to.file_name().unwrap_or_default().to_owned();
     name.push(".partial");
@@ -75,7 +75,7 @@ fn rename_durably(from: &Path, to: &Path) -> std::io::Result<()> {
 /// other. `least`: a revision above those of all earlier restorations; no backup knows of them. Out: the newest revision of the new
 /// store.
 ///
-/// Errors: `Backend` when `from` is no backup, or a store is there already; `InUse` when a server runs there.
+/// Errors: `Backup` when `from` is no backup, or a store is there already; `InUse` when a server runs there.
 pub fn restore(
     from: &Path,
     directory: &Path,
@@ -88,7 +88,7 @@ pub fn restore(
     let target = directory.join(DATABASE_FILE);
     // SQLite would apply the log of the store that was there to the new one.
     if has(directory, DATABASE_FILE)? || has(directory, &format!("{DATABASE_FILE}-wal"))? {
-        return Err(Error::Backend(format!("{} holds a store already: move the whole directory away first", directory.display())));
+        return Err(Error::Backup(BackupError::StoreExists(directory.to_owned())));
     }
     let clear = || {
         for ending in ["", "-wal", "-shm", "-journal"] {
@@ -111,7 +111,7 @@ pub fn restore(
 pub(super) fn refuse_half_restored(directory: &Path) -> Result<(), Error> {
     if has(directory, PARTIAL)? && !has(directory, DATABASE_FILE)? {
         let partial = directory.join(PARTIAL);
-        return Err(Error::Backend(format!("a restoration was cut off: restore again, or remove {} to begin empty", partial.display())));
+        return Err(Error::Backup(BackupError::IncompleteRestore(partial)));
     }
     Ok(())
 }
@@ -126,11 +126,11 @@ fn prepare(file: &Path, least: Revision, failed: impl Fn(rusqlite::Error) -> Err
     let connection = Connection::open_with_flags(file, OpenFlags::SQLITE_OPEN_READ_WRITE).map_err(&failed)?;
     let tables = "SELECT count(*) FROM sqlite_schema WHERE name IN ('attachments', 'changes', 'counters')";
     if connection.query_row(tables, [], |row| row.get::<_, i64>(0)).map_err(&failed)? != 3 {
-        return Err(Error::Backend("the file is not a backup of a piecework store".into()));
+        return Err(Error::Backup(BackupError::NotABackup));
     }
     let state: String = connection.query_row("PRAGMA integrity_check", [], |row| row.get(0)).map_err(&failed)?;
     if state != "ok" {
-        return Err(Error::Backend(format!("the backup is damaged: {state}")));
+        return Err(Error::Backup(BackupError::Corrupt(state)));
     }
     let take = || -> rusqlite::Result<Vec<Attachment>> {
         let attachments = connection
@@ -159,7 +159,7 @@ fn prepare(file: &Path, least: Revision, failed: impl Fn(rusqlite::Error) -> Err
 #[allow(clippy::unwrap_used)]
 mod tests {
     use super::*;
-    use crate::conformance::{compacted, keys, set};
+    use crate::tests::conformance::{compacted, keys, set};
     use crate::{EmbeddedOptions, EmbeddedStore, Store};
 
     #[tokio::test]

@@ -4,21 +4,12 @@
 //! Never: touches the database to read the present; acknowledges a strict write before its sync.
 
 mod backup;
-mod checkpoint;
-mod commit_path;
-mod committer;
-mod database;
+mod commit;
 mod directory_lock;
-mod gathering;
 mod group_sizes;
-mod group_target;
-mod log_room;
 mod options;
 mod outage;
-mod past;
-mod replay;
-mod staging;
-mod vfs;
+mod sqlite;
 
 #[cfg(test)]
 mod tests;
@@ -34,19 +25,19 @@ pub use options::{
     WAL_LIMIT_BYTES, WAL_ROOM_BYTES, WATCH_BUFFER_BATCHES, WATCH_BUFFER_BYTES,
 };
 
-use crate::contract::Store;
 use crate::error::Error;
 use crate::memory::SharedMemory;
 use crate::model::{Committed, Entry, Held, Page, Revision, Transaction};
+use crate::store::Store;
 use crate::watch::{Earlier, Watch};
-use commit_path::CommitPath;
-use committer::Committer;
-use database::Database;
+use commit::{CommitPath, Committer};
 use directory_lock::DirectoryLock;
 use group_sizes::GroupSizes;
-use log_room::LogRoom;
 use outage::Failing;
-use past::{PastChanges, PastOfPage};
+use sqlite::checkpoint;
+use sqlite::database::Database;
+use sqlite::history_reader::{PastChanges, PastOfPage};
+use sqlite::wal_reservation::WalReservation;
 
 /// Name of the database file inside the store's directory.
 pub const DATABASE_FILE: &str = "store.db";
@@ -65,8 +56,8 @@ pub struct EmbeddedStore {
 impl EmbeddedStore {
     /// Opens (or creates) the store in `directory`, which this process then owns until the store is dropped or the process dies.
     ///
-    /// Errors: `InUse` when another process (or another handle in this one) owns it; `Backend` when the file is of a newer version or
-    /// unreadable.
+    /// Errors: `InUse` when another process (or another handle in this one) owns it; `InvalidFormat` when the file is of a newer
+    /// version; `Backend` when it is unreadable.
     pub fn open(directory: &Path, options: EmbeddedOptions) -> Result<Arc<Self>, Error> {
         directory_lock::create_private(directory, options.synced)?;
         let lock = DirectoryLock::acquire(directory)?;
@@ -77,7 +68,7 @@ impl EmbeddedStore {
         let memory = SharedMemory::new(loaded.into_memory());
         let mode = options.commit_mode;
         // Simulations leave many stores behind, in memory; and what need not be synced is for one Job only.
-        let room = if options.synced && mode == CommitMode::Thread { LogRoom::take(&file) } else { None };
+        let room = if options.synced && mode == CommitMode::Thread { WalReservation::take(&file) } else { None };
         let checkpoints = checkpoint::start(&file, options.synced, room)?;
         let committer = Committer::new(database, memory.clone(), checkpoints, options, reserved, next_row);
         Ok(Arc::new(EmbeddedStore {

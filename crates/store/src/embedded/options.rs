@@ -17,15 +17,15 @@ pub const GROUP_TRANSACTIONS: usize = 1024;
 pub const GROUP_BYTES: usize = 8 << 20;
 /// Transactions that get their sync although every processor has other work: less than half of the API server's seats for writes, so that
 /// some are prepared while the others are synced.
-pub const GATHERED_TRANSACTIONS: usize = 24;
+pub const SMALL_GROUP_TRANSACTIONS: usize = 24;
 /// How long fewer wait for more, or for a processor that is idle.
-pub const GATHERING_PATIENCE: Duration = Duration::from_millis(8);
+pub const SMALL_GROUP_TIMEOUT: Duration = Duration::from_millis(8);
 /// A group of so many shows that many write: a few more than those seats, so controllers and nodes are among them.
 pub const MANY_WRITERS: usize = 68;
 /// Transactions that a sync waits for where many write.
 pub const LARGE_GROUP_TRANSACTIONS: usize = 96;
 /// How long fewer wait then.
-pub const LARGE_GROUP_PATIENCE: Duration = Duration::from_millis(24);
+pub const LARGE_GROUP_TIMEOUT: Duration = Duration::from_millis(24);
 /// Syncs that wait for a large group after many were seen to write.
 pub const LARGE_GROUP_SYNCS: usize = 32;
 /// Syncs in a row that wait for one to find that out.

@@ -9,9 +9,9 @@ use std::time::Duration;
 use proptest::prelude::*;
 
 use super::*;
-use crate::conformance::{self, compacted, delete, next, put, write};
 use crate::model::{Expect, Op};
-use crate::model_test;
+use crate::tests::conformance::{self, compacted, delete, next, put, write};
+use crate::tests::model;
 
 fn relaxed(ops: Vec<Op>) -> Transaction {
     Transaction { ops, relaxed: true }
@@ -464,9 +464,9 @@ impl conformance::Place for Memory {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 60, failure_persistence: None, ..ProptestConfig::default() })]
     #[test]
-    fn answers_like_the_naive_model(in_caller in any::<bool>(), resident in 0..2000usize, steps in model_test::steps()) {
+    fn answers_like_the_naive_model(in_caller in any::<bool>(), resident in 0..2000usize, steps in model::steps()) {
         let mode = if in_caller { CommitMode::Caller } else { CommitMode::Thread };
         let place = conformance::Place::elsewhere(&Memory(mode, resident, tempfile::tempdir().unwrap()));
-        tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(model_test::run(&place, steps));
+        tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(model::run(&place, steps));
     }
 }

@@ -22,7 +22,7 @@ use super::options::{
     ATTEMPT_TIMEOUT, CONNECT_TIMEOUT, EtcdOptions, FIRST_PAUSE, KEEP_ALIVE_INTERVAL, KEEP_ALIVE_TIMEOUT, LONGEST_PAUSE, MESSAGE_BYTES,
     PAGE_BYTES,
 };
-use super::wire::{self, WatchCreateRequest, WatchRequest, WatchResponse};
+use super::proto::{self, WatchCreateRequest, WatchRequest, WatchResponse};
 use crate::error::Error;
 
 /// etcd's words for a revision that is gone.
@@ -56,7 +56,7 @@ pub(super) struct Endpoints {
 
 /// `http` without certificates is for members on this machine; everything else has TLS.
 fn endpoint(url: &str, options: &EtcdOptions) -> Result<Endpoint, Error> {
-    let wrong = |why: &str| Error::Backend(format!("etcd endpoint {url:?}: {why}"));
+    let wrong = |why: &str| Error::InvalidOptions(format!("etcd endpoint {url:?}: {why}"));
     let endpoint = Endpoint::from_shared(url.to_owned()).map_err(|_| wrong("is not a URL like https://10.0.0.1:2379"))?;
     let (scheme, host) = (endpoint.uri().scheme_str().unwrap_or_default().to_owned(), endpoint.uri().host().unwrap_or_default().to_owned());
     let endpoint = endpoint
@@ -140,7 +140,7 @@ impl Pause {
 impl Endpoints {
     pub(super) fn new(options: &EtcdOptions) -> Result<Self, Error> {
         if options.endpoints.is_empty() {
-            return Err(Error::Backend("no etcd endpoint is named".into()));
+            return Err(Error::InvalidOptions("no etcd endpoint is named".into()));
         }
         let channels = options.endpoints.iter().map(|url| Ok(endpoint(url, options)?.connect_lazy())).collect::<Result<Vec<_>, Error>>()?;
         let (names, has_certificate) = (options.endpoints.join(","), options.tls.client.is_some());
@@ -230,11 +230,11 @@ impl Endpoints {
         let (number, grpc) = self.member();
         let mut grpc = grpc.max_decoding_message_size(self.watch_bytes);
         // The request stream stays open: closing it would end the watch.
-        let requests = tokio_stream::once(WatchRequest { create: Some(create) }).chain(tokio_stream::pending());
+        let requests = tokio_stream::once(WatchRequest { create_request: Some(create) }).chain(tokio_stream::pending());
         let attempt = async {
             grpc.ready().await.map_err(|error| Failed::NotSent(format_error_chain(&error)))?;
             let codec = ProstCodec::<WatchRequest, WatchResponse>::default();
-            let answers = grpc.streaming(request(requests), PathAndQuery::from_static(wire::WATCH), codec).await;
+            let answers = grpc.streaming(request(requests), PathAndQuery::from_static(proto::WATCH), codec).await;
             answers.map(tonic::Response::into_inner).map_err(|status| failed(&status))
         };
         let outcome = timeout(ATTEMPT_TIMEOUT, attempt).await.unwrap_or_else(|_| Err(Failed::Unknown("no answer in time".into())));

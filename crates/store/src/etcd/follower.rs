@@ -15,11 +15,11 @@ use super::options::{
     ATTEMPT_TIMEOUT, COMPACT_BYTES, FEWEST_PAGE_ENTRIES, LONGEST_STALL, OPEN_DEADLINE, PAGE_BYTES, PAGE_ENTRIES, READ_DEADLINE,
     REPLAYED_REVISIONS, STALL,
 };
+use super::proto::{self, Event, EventType, RangeRequest, RangeResponse, WatchCreateRequest};
 use super::shared::Shared;
-use super::wire::{self, Event, EventType, RangeRequest, RangeResponse, WatchCreateRequest};
 use crate::error::Error;
 use crate::model::{Change, Entry};
-use crate::recorded::Recorded;
+use crate::record::Recorded;
 
 /// Why a watch ended.
 #[derive(Debug)]
@@ -67,7 +67,7 @@ async fn load_from(shared: &Shared, mut base: i64) -> Result<Position, Error> {
 /// The oldest revision whose state is known and whose changes since are not too many.
 async fn oldest(shared: &Shared) -> Result<i64, Error> {
     let at = RangeRequest { revision: shared.format.create_revision, ..get(shared.layout.newest()) };
-    let known: Option<RangeResponse> = shared.endpoints.read(wire::RANGE, at, OPEN_DEADLINE).await?;
+    let known: Option<RangeResponse> = shared.endpoints.read(proto::RANGE, at, OPEN_DEADLINE).await?;
     let base = match known {
         Some(_) => shared.format.create_revision,
         None => compacted(shared).await?,
@@ -76,8 +76,8 @@ async fn oldest(shared: &Shared) -> Result<i64, Error> {
 }
 
 async fn present(shared: &Shared) -> Result<i64, Error> {
-    let answer: Option<RangeResponse> = shared.endpoints.read(wire::RANGE, get(shared.layout.newest()), OPEN_DEADLINE).await?;
-    Ok(wire::revision(answer.unwrap_or_default().header.as_ref()))
+    let answer: Option<RangeResponse> = shared.endpoints.read(proto::RANGE, get(shared.layout.newest()), OPEN_DEADLINE).await?;
+    Ok(proto::revision(answer.unwrap_or_default().header.as_ref()))
 }
 
 /// The revision up to which etcd was compacted. It is told to a watch that begins before it.
@@ -111,13 +111,13 @@ async fn entries(shared: &Shared, revision: i64) -> Result<Option<(Vec<Entry>, B
         let request = RangeRequest { key: key.clone(), range_end: range_end.clone(), limit, revision };
         // etcd counts entries only. A page that does not come in time may be one of large objects.
         let page: Option<RangeResponse> = if limit > FEWEST_PAGE_ENTRIES {
-            let Ok(page) = shared.endpoints.call(wire::RANGE, request).await else {
+            let Ok(page) = shared.endpoints.call(proto::RANGE, request).await else {
                 limit = FEWEST_PAGE_ENTRIES;
                 continue;
             };
             Some(page)
         } else {
-            shared.endpoints.read(wire::RANGE, request, OPEN_DEADLINE).await?
+            shared.endpoints.read(proto::RANGE, request, OPEN_DEADLINE).await?
         };
         let Some(page) = page else { return Ok(None) };
         found.extend(page.kvs.iter().filter_map(|pair| shared.layout.entry(pair)));
@@ -173,7 +173,7 @@ pub(super) async fn follow(shared: Arc<Shared>, mut position: Position) {
 
 /// None: what etcd holds now is another store.
 async fn load_again(shared: &Shared, end: &End) -> Result<Option<Position>, Error> {
-    let answer: Option<RangeResponse> = shared.endpoints.read(wire::RANGE, get(shared.format.key.to_vec()), READ_DEADLINE).await?;
+    let answer: Option<RangeResponse> = shared.endpoints.read(proto::RANGE, get(shared.format.key.to_vec()), READ_DEADLINE).await?;
     match answer.unwrap_or_default().kvs.first() {
         None => Err(shared.lost()),
         Some(format) if *format != shared.format => Ok(None),
@@ -244,7 +244,7 @@ async fn watch(shared: &Shared, position: &mut Position, patience: Duration) -> 
                 };
             }
         };
-        let present = wire::revision(answer.header.as_ref());
+        let present = proto::revision(answer.header.as_ref());
         if answer.compact_revision > 0 {
             return End::Hole;
         }
@@ -274,7 +274,7 @@ async fn watch(shared: &Shared, position: &mut Position, patience: Duration) -> 
 async fn goes_on(shared: &Shared, position: &Position) -> Result<bool, Error> {
     // Not one member's word: this read waits for the agreement of a majority.
     let request = RangeRequest { revision: position.next - 1, ..get(shared.layout.newest()) };
-    let then: Option<RangeResponse> = shared.endpoints.read(wire::RANGE, request, READ_DEADLINE).await?;
+    let then: Option<RangeResponse> = shared.endpoints.read(proto::RANGE, request, READ_DEADLINE).await?;
     Ok(then.is_some_and(|answer| answer.kvs.first().map(|pair| pair.value.clone()).unwrap_or_default() == position.identifier))
 }
 
@@ -329,9 +329,9 @@ fn publish(shared: &Shared, events: &[Event], position: &mut Position) {
 
 /// Lets etcd forget what the memory has forgotten. Out: etcd's revision that is the oldest now.
 pub(super) async fn compact(shared: &Shared, oldest: i64) -> Result<(), Error> {
-    let request = wire::CompactionRequest { revision: oldest };
+    let request = proto::CompactionRequest { revision: oldest };
     // Gone already, or asked for by another server: what is wanted.
-    let _: Option<wire::CompactionResponse> = shared.endpoints.read(wire::COMPACT, request, READ_DEADLINE).await?;
+    let _: Option<proto::CompactionResponse> = shared.endpoints.read(proto::COMPACT, request, READ_DEADLINE).await?;
     Ok(())
 }
 

@@ -13,7 +13,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::wire::{Compare, CompareResult, CompareTarget, DeleteRangeRequest, KeyValue, PutRequest, RangeRequest, Request, RequestOp};
+use super::proto::{Compare, CompareResult, CompareTarget, DeleteRangeRequest, KeyValue, PutRequest, RangeRequest, Request, RequestOp};
 use crate::error::Error;
 use crate::model::{Entry, Revision};
 
@@ -64,7 +64,7 @@ pub(super) fn delete(key: Vec<u8>) -> RequestOp {
 
 impl Layout {
     pub(super) fn parse(prefix: &str, text: &[u8]) -> Result<Self, Error> {
-        let foreign = || Error::Backend(format!("{prefix}format in etcd was not written by piecework: choose another --etcd-prefix"));
+        let foreign = || Error::InvalidFormat(format!("{prefix}format in etcd was not written by piecework: choose another --etcd-prefix"));
         let text = std::str::from_utf8(text).map_err(|_| foreign())?;
         let number = |name: &str| text.lines().find_map(|line| line.strip_prefix(name)?.trim().parse::<u64>().ok());
         if !text.starts_with("piecework store\n") {
@@ -72,7 +72,7 @@ impl Layout {
         }
         let version = number("version ").ok_or_else(foreign)?;
         if version > LAYOUT_VERSION {
-            return Err(Error::Backend(format!(
+            return Err(Error::InvalidFormat(format!(
                 "the store in etcd has layout version {version}, this piecework knows versions up to {LAYOUT_VERSION}: it was written by a newer piecework"
             )));
         }

@@ -9,14 +9,14 @@
 
 mod endpoints;
 mod follower;
+mod history_reader;
 mod layout;
 mod options;
 mod read_index;
-mod recent;
 mod shared;
 mod writer;
 
-mod wire;
+pub mod proto;
 
 #[cfg(test)]
 #[path = "../../../../tests/fixture/etcd.rs"]
@@ -34,17 +34,17 @@ use tokio::time::{MissedTickBehavior, interval};
 pub use options::{COMPACT_INTERVAL, DEFAULT_PREFIX, EtcdOptions, EtcdTls};
 use options::{OPEN_DEADLINE, READ_DEADLINE, REPLAY_DEADLINE, WRITES_UNDER_WAY};
 
-use crate::contract::Store;
 use crate::error::Error;
 use crate::memory::{Memory, Past, SharedMemory};
 use crate::model::{Committed, Entry, Held, Page, Revision, Transaction};
+use crate::store::Store;
 use crate::watch::Watch;
 use endpoints::Endpoints;
+use history_reader::RecentChanges;
 use layout::Layout;
+use proto::{KeyValue, RangeResponse, TxnRequest, TxnResponse};
 use read_index::ReadIndex;
-use recent::RecentChanges;
 use shared::{Outcomes, Shared};
-use wire::{KeyValue, RangeResponse, TxnRequest, TxnResponse};
 use writer::Writer;
 
 /// A store in an etcd cluster. Any number of processes may have it open.
@@ -61,10 +61,11 @@ pub struct EtcdStore {
 impl EtcdStore {
     /// Opens the store below the prefix, or makes it. Waits until the memory is current.
     ///
-    /// Errors: `Unavailable` when no member answers in time; `Backend` for addresses, certificates and contents that do not fit.
+    /// Errors: `Unavailable` when no member answers in time; `InvalidOptions` for a bad endpoint or prefix; `InvalidFormat` for
+    /// foreign or newer data under the prefix; `Backend` when etcd rejects a request.
     pub async fn open(options: EtcdOptions) -> Result<Arc<Self>, Error> {
         if !options.prefix.ends_with('/') {
-            return Err(Error::Backend(format!("the prefix {:?} in etcd must end with a slash", options.prefix)));
+            return Err(Error::InvalidOptions(format!("the prefix {:?} in etcd must end with a slash", options.prefix)));
         }
         let endpoints = Endpoints::new(&options)?;
         let format = found_or_made(&endpoints, &options).await?;
@@ -123,15 +124,15 @@ impl Drop for EtcdStore {
 async fn found_or_made(endpoints: &Endpoints, options: &EtcdOptions) -> Result<KeyValue, Error> {
     let key = layout::format_key(&options.prefix);
     loop {
-        let answer: Option<RangeResponse> = endpoints.read(wire::RANGE, layout::get(key.clone()), OPEN_DEADLINE).await?;
+        let answer: Option<RangeResponse> = endpoints.read(proto::RANGE, layout::get(key.clone()), OPEN_DEADLINE).await?;
         let answer = answer.unwrap_or_default();
         if let Some(pair) = answer.kvs.first() {
             return Ok(pair.clone());
         }
         if !options.make {
-            return Err(Error::Backend(format!("there is no store below {}: see --etcd-prefix", options.prefix)));
+            return Err(Error::InvalidOptions(format!("there is no store below {}: see --etcd-prefix", options.prefix)));
         }
-        let present = u64::try_from(wire::revision(answer.header.as_ref())).unwrap_or(0);
+        let present = u64::try_from(proto::revision(answer.header.as_ref())).unwrap_or(0);
         let offset = options.first_revision.saturating_sub(present);
         let newest = Layout::new(&options.prefix, offset).newest();
         let request = TxnRequest {
@@ -143,7 +144,7 @@ async fn found_or_made(endpoints: &Endpoints, options: &EtcdOptions) -> Result<K
             failure: Vec::new(),
         };
         // Whoever made it, the next look finds it.
-        let _: Option<TxnResponse> = endpoints.read(wire::TXN, request, OPEN_DEADLINE).await?;
+        let _: Option<TxnResponse> = endpoints.read(proto::TXN, request, OPEN_DEADLINE).await?;
     }
 }
 

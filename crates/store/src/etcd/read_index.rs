@@ -9,8 +9,8 @@ use tokio::sync::{mpsc, oneshot};
 
 use super::layout::get;
 use super::options::{READ_DEADLINE, WAITING_READERS};
+use super::proto::{self, RangeResponse};
 use super::shared::Shared;
-use super::wire::{self, RangeResponse};
 use crate::error::Error;
 use crate::model::Revision;
 
@@ -48,7 +48,7 @@ async fn serve(shared: Arc<Shared>, mut readers: mpsc::Receiver<Reader>) {
         }
         for reader in waiting {
             // A reader that went away needs no answer.
-            let _ = reader.send(outcome.as_ref().map(|revision| *revision).map_err(Error::duplicate));
+            let _ = reader.send(outcome.as_ref().map(|revision| *revision).map_err(Error::clone));
         }
     }
 }
@@ -56,9 +56,9 @@ async fn serve(shared: Arc<Shared>, mut readers: mpsc::Receiver<Reader>) {
 pub(super) async fn look(shared: &Shared) -> Result<Revision, Error> {
     // Before the question: the memory goes on meanwhile.
     let known = shared.layout.etcd_revision(shared.memory.read().newest());
-    let answer: Option<RangeResponse> = shared.endpoints.read(wire::RANGE, get(shared.layout.newest()), READ_DEADLINE).await?;
+    let answer: Option<RangeResponse> = shared.endpoints.read(proto::RANGE, get(shared.layout.newest()), READ_DEADLINE).await?;
     let answer = answer.unwrap_or_default();
-    if wire::revision(answer.header.as_ref()) < known {
+    if proto::revision(answer.header.as_ref()) < known {
         shared.stalled.notify_one();
         return Err(Error::Unavailable("etcd was set back to an earlier state; reading everything again".into()));
     }

@@ -13,7 +13,7 @@ use tokio::time::{Instant, timeout};
 use super::endpoints::Endpoints;
 use super::layout::Layout;
 use super::options::STALL;
-use super::wire::KeyValue;
+use super::proto::KeyValue;
 use crate::embedded::MonotonicClock;
 use crate::error::Error;
 use crate::history::HistoryLimits;

@@ -15,9 +15,9 @@ use tokio::task::JoinSet;
 
 use super::cluster_fixture::Etcd;
 use super::*;
-use crate::conformance::{self, Place, delete, put, set, write};
 use crate::model::{Expect, Op};
-use crate::model_test;
+use crate::tests::conformance::{self, Place, delete, put, set, write};
+use crate::tests::model;
 use crate::watch::CHANGES_PER_READ;
 
 /// Stores that were opened, so that each has a name of its own.
@@ -60,8 +60,8 @@ async fn does_what_every_backend_does() {
     conformance::all(&place).await;
     let mut runner = TestRunner::deterministic();
     for _ in 0..MODEL_CASES {
-        let steps = model_test::steps().new_tree(&mut runner).unwrap().current();
-        model_test::run(&place.elsewhere(), steps).await;
+        let steps = model::steps().new_tree(&mut runner).unwrap().current();
+        model::run(&place.elsewhere(), steps).await;
     }
 }
 
@@ -351,8 +351,8 @@ async fn large_updates_and_deletions_are_forgotten_before_their_time() {
     for key in &keys {
         set(&*store, key, &"x".repeat(1 << 20)).await;
     }
-    let then = wire::RangeRequest { revision: store.shared.layout.etcd_revision(begin), ..layout::get(vec![0]) };
-    while store.shared.endpoints.call::<_, RangeResponse>(wire::RANGE, then.clone()).await.is_ok() {}
+    let then = proto::RangeRequest { revision: store.shared.layout.etcd_revision(begin), ..layout::get(vec![0]) };
+    while store.shared.endpoints.call::<_, RangeResponse>(proto::RANGE, then.clone()).await.is_ok() {}
     let full = store.revision().await.unwrap();
     for key in &keys {
         store.commit(write(vec![delete(key, Expect::Anything)])).await.unwrap();
@@ -428,7 +428,7 @@ async fn a_new_store_in_the_place_of_the_old_one_is_not_served() {
         } else {
             let keys = [store.shared.format.key.to_vec(), store.shared.layout.newest(), store.shared.layout.object("/lost")];
             let request = TxnRequest { success: keys.map(layout::delete).into(), ..TxnRequest::default() };
-            let _: TxnResponse = store.shared.endpoints.call(wire::TXN, request).await.unwrap();
+            let _: TxnResponse = store.shared.endpoints.call(proto::TXN, request).await.unwrap();
         }
         create().await;
         let new = open(&etcd, "/p/").await;
@@ -451,7 +451,7 @@ async fn a_write_that_nobody_waits_for_is_not_tried_again() {
         () = std::future::ready(()) => {}
     }
     // By the end of this read the write has failed once.
-    assert!(store.shared.endpoints.call::<_, RangeResponse>(wire::RANGE, layout::get(vec![0])).await.is_err());
+    assert!(store.shared.endpoints.call::<_, RangeResponse>(proto::RANGE, layout::get(vec![0])).await.is_err());
     tokio::task::yield_now().await;
     etcd.restart(0);
     let _all = store.places.acquire_many(u32::try_from(WRITES_UNDER_WAY).unwrap()).await.unwrap();

@@ -15,9 +15,9 @@ use tokio::time::Instant;
 use super::endpoints::{Failed, Pause};
 use super::layout::{delete, get, not_after, put, unchanged};
 use super::options::{READ_DEADLINE, WRITE_DEADLINE};
+use super::proto::{self, Request, RequestOp, ResponseOp, TxnRequest, TxnResponse};
 use super::read_index::look;
 use super::shared::{Expected, Shared};
-use super::wire::{self, Request, RequestOp, ResponseOp, TxnRequest, TxnResponse};
 use crate::error::Error;
 use crate::model::{Committed, Entry, Op, Revision, Transaction, refuse_duplicates};
 
@@ -102,7 +102,7 @@ impl Writer {
                 (Decision::Nothing(of_keys), true) => return Ok(Committed { revision: of_keys.unwrap_or(known.newest) }),
                 (_, false) => {
                     let request = TxnRequest { success: reads(shared, ops), ..TxnRequest::default() };
-                    let answer: Option<TxnResponse> = shared.endpoints.read(wire::TXN, request, READ_DEADLINE).await?;
+                    let answer: Option<TxnResponse> = shared.endpoints.read(proto::TXN, request, READ_DEADLINE).await?;
                     (known, is_fresh) = (fresh_of(shared, ops, &answer.unwrap_or_default().responses)?, true);
                 }
             }
@@ -142,13 +142,13 @@ async fn raise_fence(shared: &Shared, expected: &Expected<'_>) -> Result<i64, Er
     let layout = &shared.layout;
     let success = vec![put(layout.fence(), Bytes::new()), put(layout.newest(), [&expected.identifier[..], b" fence"].concat().into())];
     let request = TxnRequest { compare: vec![is_there(shared)], success, failure: Vec::new() };
-    let answer: Result<Option<TxnResponse>, Error> = shared.endpoints.read(wire::TXN, request, WRITE_DEADLINE).await;
+    let answer: Result<Option<TxnResponse>, Error> = shared.endpoints.read(proto::TXN, request, WRITE_DEADLINE).await;
     let raised = answer.and_then(|answer| answer.filter(|answer| answer.succeeded).ok_or_else(|| shared.lost()));
-    raised.map(|answer| wire::revision(answer.header.as_ref())).map_err(|error| Error::TimedOut(error.to_string()))
+    raised.map(|answer| proto::revision(answer.header.as_ref())).map_err(|error| Error::TimedOut(error.to_string()))
 }
 
 /// Or a creation would succeed in an etcd that has lost the store, and make it look like one.
-fn is_there(shared: &Shared) -> wire::Compare {
+fn is_there(shared: &Shared) -> proto::Compare {
     unchanged(shared.format.key.to_vec(), shared.format.mod_revision)
 }
 
@@ -185,8 +185,8 @@ async fn write(
         }
         let mut request = request.clone();
         request.compare.extend(only_creates.then(|| not_after(layout.fence(), sent_after)));
-        let why = match shared.endpoints.call::<_, TxnResponse>(wire::TXN, request).await {
-            Ok(answer) if answer.succeeded => return Ok(Ok(layout.revision(wire::revision(answer.header.as_ref())))),
+        let why = match shared.endpoints.call::<_, TxnResponse>(proto::TXN, request).await {
+            Ok(answer) if answer.succeeded => return Ok(Ok(layout.revision(proto::revision(answer.header.as_ref())))),
             Ok(answer) => {
                 let fresh = fresh_of(shared, ops, &answer.responses)?;
                 // Perhaps it was an earlier try of this very transaction that changed the keys.

@@ -6,9 +6,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use crate::contract::Store;
 use crate::error::Error;
 use crate::model::{Change, Expect, Op, Revision, Transaction};
+use crate::store::Store;
 use crate::watch::Watch;
 
 /// Where one store lies.

@@ -1,5 +1,4 @@
 //! Property: after any sequence of transactions, compactions and reopenings the store answers like a naive model that keeps every state.
-#![allow(clippy::unwrap_used)]
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -7,10 +6,10 @@ use std::sync::Arc;
 use bytes::Bytes;
 use proptest::prelude::*;
 
-use crate::conformance::Place;
-use crate::contract::Store;
 use crate::error::Error;
 use crate::model::{Change, Entry, Expect, Op, Revision, Transaction};
+use crate::store::Store;
+use crate::tests::conformance::Place;
 use crate::watch::Watch;
 
 const KEYS: [&str; 6] = ["a", "a/1", "a/2", "b/1", "b/2", "c"];

@@ -10,19 +10,19 @@ use std::time::Duration;
 
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 
-use super::checkpoint::Checkpoints;
-use super::database::{Database, Group};
-use super::gathering::Gathering;
-use super::group_sizes::GroupSizes;
-use super::options::{
+use super::group_commit::GroupCommit;
+use super::staging::{Staged, Staging};
+use crate::embedded::group_sizes::GroupSizes;
+use crate::embedded::options::{
     CHECKPOINT_BYTES, EmbeddedOptions, GROUP_BYTES, GROUP_TRANSACTIONS, RELAXED_SYNC_DELAY, RELAXED_UNSYNCED, RESERVED_REVISIONS,
 };
-use super::outage::{Failing, Outage};
-use super::staging::{Staged, Staging};
+use crate::embedded::outage::{Failing, Outage};
+use crate::embedded::sqlite::checkpoint::Checkpoints;
+use crate::embedded::sqlite::database::{Database, Group};
 use crate::error::Error;
 use crate::memory::SharedMemory;
 use crate::model::{Committed, Op, Revision, Transaction};
-use crate::recorded::Recorded;
+use crate::record::Recorded;
 
 /// Needless rows that are collected before a group deletes them.
 const NEEDLESS_ROWS: usize = 512;
@@ -65,7 +65,7 @@ struct Commit {
 /// Outcomes that wait for the group's sync.
 type Outcomes = Vec<(Reply<Committed>, Result<Committed, Error>)>;
 
-pub(super) struct Committer {
+pub(crate) struct Committer {
     database: Database,
     memory: SharedMemory,
     /// Dropped after the database.
@@ -88,7 +88,7 @@ pub(super) struct Committer {
 }
 
 impl Committer {
-    pub(super) fn new(
+    pub(in crate::embedded) fn new(
         database: Database,
         memory: SharedMemory,
         checkpoints: Checkpoints,
@@ -115,16 +115,16 @@ impl Committer {
         }
     }
 
-    pub(super) fn group_sizes(&self) -> Arc<GroupSizes> {
+    pub(in crate::embedded) fn group_sizes(&self) -> Arc<GroupSizes> {
         Arc::clone(&self.group_sizes)
     }
 
-    pub(super) fn failing(&self) -> Failing {
+    pub(in crate::embedded) fn failing(&self) -> Failing {
         self.outage.failing.clone()
     }
 
     /// Works until told to close, or until every handle is gone.
-    pub(super) fn run(mut self, queue: &Receiver<Request>, mut gathering: Gathering) {
+    pub(super) fn run(mut self, queue: &Receiver<Request>, mut group_commit: GroupCommit) {
         loop {
             let Ok(request) = self.next_request(queue) else {
                 // No handle is left, so nobody is there to tell.
@@ -132,10 +132,10 @@ impl Committer {
                 return;
             };
             if matches!(request, Some(Request::Commit { .. })) {
-                gathering.wait();
+                group_commit.wait();
             }
             let mut commits = Vec::new();
-            let last = self.gather(request, queue, &mut commits);
+            let last = self.collect_group(request, queue, &mut commits);
             if !commits.is_empty() {
                 self.commit(commits);
             }
@@ -207,7 +207,7 @@ impl Committer {
     }
 
     /// Takes what is queued, up to a group's limits or to a request of another kind, which is returned.
-    fn gather(&mut self, first: Option<Request>, queue: &Receiver<Request>, commits: &mut Vec<Commit>) -> Option<Request> {
+    fn collect_group(&mut self, first: Option<Request>, queue: &Receiver<Request>, commits: &mut Vec<Commit>) -> Option<Request> {
         if first.is_none() {
             self.sync_unsynced();
         }
@@ -289,7 +289,7 @@ impl Committer {
             Err(error) => {
                 for (reply, _) in outcomes {
                     // A caller that went away needs no answer.
-                    let _ = reply.send(Err(error.duplicate()));
+                    let _ = reply.send(Err(error.clone()));
                 }
             }
         }

@@ -8,17 +8,19 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::thread::{self, Thread};
 
-use super::group_target::GroupTarget;
-use super::options::{MonotonicClock, monotonic_clock};
+use thread_priority::{NormalThreadSchedulePolicy, ThreadPriority, ThreadSchedulePolicy, set_thread_priority_and_policy, thread_native_id};
 
-/// By so much the committer is less nice than the rest of its process.
-const PRECEDENCE: i32 = 10;
+use super::group_target::GroupTarget;
+use crate::embedded::options::{MonotonicClock, monotonic_clock};
+
+/// Subtracted from the commit thread's nice value.
+const NICE_DECREMENT: i32 = 10;
 /// Times that the scout offers its processor to others before it takes that for idle. The kernel gives also the lowest priority a turn
 /// every few milliseconds.
 const SCOUT_OFFERS: usize = 16;
 
 /// The committer's, and for its thread only.
-pub(super) struct Gathering {
+pub(super) struct GroupCommit {
     /// How many requests there are. Whoever makes them enough has to unpark the committer.
     waiting: Box<dyn Fn() -> usize>,
     enough: Arc<Enough>,
@@ -39,7 +41,7 @@ impl Enough {
     }
 }
 
-impl Gathering {
+impl GroupCommit {
     /// Makes the calling thread one that gets a processor as soon as it wakes up. A sync wakes it several times, for a few microseconds,
     /// and each time it would stand behind those who prepare more writes, until they have run out of work.
     pub(super) fn for_this_thread(waiting: impl Fn() -> usize + 'static, enough: Arc<Enough>) -> Self {
@@ -47,9 +49,9 @@ impl Gathering {
             tracing::warn!(%error, "no thread to look for an idle processor: the store syncs more often");
             Scout::absent()
         });
-        // SAFETY: no memory is involved. On Linux it concerns this thread alone; without the right to, that stays as it is.
-        unsafe { libc::nice(-PRECEDENCE) };
-        Gathering { waiting: Box::new(waiting), enough, target: GroupTarget::default(), scout, clock: monotonic_clock(), last: 0 }
+        // On Linux this affects only the calling thread. Best effort: it requires CAP_SYS_NICE.
+        let _ = rustix::process::nice(-NICE_DECREMENT);
+        GroupCommit { waiting: Box::new(waiting), enough, target: GroupTarget::default(), scout, clock: monotonic_clock(), last: 0 }
     }
 
     /// For who has just taken the first request of a group.
@@ -88,8 +90,9 @@ impl Scout {
         let errand = Arc::<Errand>::default();
         let own = Arc::clone(&errand);
         let thread = thread::Builder::new().name("store-scout".into()).spawn(move || {
-            // SAFETY: all zeros are a valid `sched_param`, which is only read. Where the call is refused the scout is back too early.
-            unsafe { libc::sched_setscheduler(0, libc::SCHED_IDLE, &std::mem::zeroed()) };
+            // If this fails, the thread reports an idle CPU too early and groups get smaller.
+            let policy = ThreadSchedulePolicy::Normal(NormalThreadSchedulePolicy::Idle);
+            let _ = set_thread_priority_and_policy(thread_native_id(), ThreadPriority::Min, policy);
             while !own.is_last.load(Ordering::Acquire) {
                 thread::park();
                 (0..SCOUT_OFFERS).for_each(|_| thread::yield_now());
@@ -130,8 +133,8 @@ mod tests {
     use std::sync::atomic::AtomicU32;
     use std::time::Duration;
 
-    use super::super::options::{GATHERED_TRANSACTIONS, GATHERING_PATIENCE};
     use super::*;
+    use crate::embedded::options::{SMALL_GROUP_TIMEOUT, SMALL_GROUP_TRANSACTIONS};
 
     /// Out: how often it has looked at the clock, each time `step` later. One more request has come by then, and no processor is ever idle.
     fn looks(last: usize, waiting: usize, step: Duration) -> usize {
@@ -144,19 +147,19 @@ mod tests {
         });
         let scout = Scout { thread: Some(thread::current()), errand: Arc::default() };
         let waiting = Box::new(move || waiting.load(Ordering::Relaxed));
-        Gathering { waiting, enough: Arc::default(), target: GroupTarget::default(), scout, clock, last }.wait();
+        GroupCommit { waiting, enough: Arc::default(), target: GroupTarget::default(), scout, clock, last }.wait();
         looks.load(Ordering::Relaxed) as usize
     }
 
     #[test]
     fn on_a_busy_machine_writes_wait_for_company_but_not_for_ever() {
-        let (enough, soon) = (GATHERED_TRANSACTIONS, Duration::ZERO);
+        let (enough, soon) = (SMALL_GROUP_TRANSACTIONS, Duration::ZERO);
         let rows = [
             ("who writes alone", looks(1, 1, soon), 0),
             ("the first of a crowd", looks(2, 1, soon), enough - 1),
             ("a few", looks(0, 2, soon), enough - 2),
             ("enough", looks(enough, enough, soon), 0),
-            ("until their time is past", looks(2, 2, GATHERING_PATIENCE / 4), 6),
+            ("until their time is past", looks(2, 2, SMALL_GROUP_TIMEOUT / 4), 6),
         ];
         for (who, looks, expected) in rows {
             assert_eq!(looks, expected, "{who}");
@@ -167,10 +170,10 @@ mod tests {
     fn a_few_wait_only_until_the_scout_is_back() {
         for scout in [Scout::start(thread::current()).expect("a thread"), Scout::absent()] {
             let clock = Arc::new(|| Duration::ZERO);
-            let mut gathering =
-                Gathering { waiting: Box::new(|| 2), enough: Arc::default(), target: GroupTarget::default(), scout, clock, last: 0 };
-            (0..3).for_each(|_| gathering.wait());
-            assert!(!gathering.scout.is_away());
+            let mut group_commit =
+                GroupCommit { waiting: Box::new(|| 2), enough: Arc::default(), target: GroupTarget::default(), scout, clock, last: 0 };
+            (0..3).for_each(|_| group_commit.wait());
+            assert!(!group_commit.scout.is_away());
         }
     }
 }

@@ -8,8 +8,8 @@
 
 use std::time::Duration;
 
-use super::options::{
-    GATHERED_TRANSACTIONS, GATHERING_PATIENCE, LARGE_GROUP_PATIENCE, LARGE_GROUP_SYNCS, LARGE_GROUP_TRANSACTIONS, MANY_WRITERS,
+use crate::embedded::options::{
+    LARGE_GROUP_SYNCS, LARGE_GROUP_TIMEOUT, LARGE_GROUP_TRANSACTIONS, MANY_WRITERS, SMALL_GROUP_TIMEOUT, SMALL_GROUP_TRANSACTIONS,
     SMALL_GROUPS_BETWEEN_TRIALS, TRIAL_SYNCS,
 };
 
@@ -24,7 +24,7 @@ pub(super) struct GroupTarget {
 impl GroupTarget {
     /// So many transactions, or fewer after so long.
     pub(super) fn next(&self) -> (usize, Duration) {
-        if self.large_syncs > 0 { (LARGE_GROUP_TRANSACTIONS, LARGE_GROUP_PATIENCE) } else { (GATHERED_TRANSACTIONS, GATHERING_PATIENCE) }
+        if self.large_syncs > 0 { (LARGE_GROUP_TRANSACTIONS, LARGE_GROUP_TIMEOUT) } else { (SMALL_GROUP_TRANSACTIONS, SMALL_GROUP_TIMEOUT) }
     }
 
     /// So many have come.
@@ -33,7 +33,7 @@ impl GroupTarget {
             self.large_syncs = LARGE_GROUP_SYNCS;
         } else if self.large_syncs > 0 {
             self.large_syncs -= 1;
-        } else if transactions >= GATHERED_TRANSACTIONS {
+        } else if transactions >= SMALL_GROUP_TRANSACTIONS {
             self.full_small_groups += 1;
             if self.full_small_groups == SMALL_GROUPS_BETWEEN_TRIALS {
                 *self = GroupTarget { large_syncs: TRIAL_SYNCS, full_small_groups: 0 };
@@ -59,7 +59,7 @@ mod tests {
     #[test]
     fn large_groups_are_waited_for_as_long_as_many_write() {
         let (syncs, target) = (10 * (SMALL_GROUPS_BETWEEN_TRIALS + TRIAL_SYNCS), &mut GroupTarget::default());
-        assert_eq!(large_of(syncs, target, GATHERED_TRANSACTIONS - 1), 0, "a few writers");
+        assert_eq!(large_of(syncs, target, SMALL_GROUP_TRANSACTIONS - 1), 0, "a few writers");
         assert_eq!(large_of(syncs, target, MANY_WRITERS - 1), 10 * TRIAL_SYNCS, "some: a trial now and then");
         assert_eq!(large_of(syncs, target, MANY_WRITERS), syncs - SMALL_GROUPS_BETWEEN_TRIALS, "many: all from the first trial on");
         assert_eq!(large_of(syncs, target, 2), LARGE_GROUP_SYNCS, "a few again");

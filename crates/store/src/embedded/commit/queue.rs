@@ -9,18 +9,18 @@ use std::thread::JoinHandle;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 
 use super::committer::{Committer, Reply, Request, transaction_bytes};
-use super::gathering::{Enough, Gathering};
-use super::options::{CommitMode, QUEUED_REQUESTS, SLOT_BYTES};
+use super::group_commit::{Enough, GroupCommit};
+use crate::embedded::options::{CommitMode, QUEUED_REQUESTS, SLOT_BYTES};
 use crate::error::Error;
 use crate::model::{Committed, Revision, Transaction};
 
-pub(super) enum CommitPath {
+pub(crate) enum CommitPath {
     Thread(CommitterThread),
     /// None once it is closed.
     Caller(Mutex<Option<Box<Committer>>>),
 }
 
-pub(super) struct CommitterThread {
+pub(crate) struct CommitterThread {
     requests: mpsc::Sender<Request>,
     /// Bounds the queue: a request holds a slot until the committer takes it.
     slots: Arc<Semaphore>,
@@ -36,7 +36,7 @@ impl CommitterThread {
         let (counted, told) = (Arc::clone(&slots), Arc::clone(&enough));
         let thread = std::thread::Builder::new()
             .name("store-committer".into())
-            .spawn(move || committer.run(&queue, Gathering::for_this_thread(move || waiting(&counted), told)))
+            .spawn(move || committer.run(&queue, GroupCommit::for_this_thread(move || waiting(&counted), told)))
             .map_err(|cause| Error::backend("start the committer", cause))?;
         Ok(CommitterThread { requests, slots, enough, thread: Some(thread) })
     }
@@ -84,14 +84,14 @@ fn lock(committer: &Mutex<Option<Box<Committer>>>) -> MutexGuard<'_, Option<Box<
 }
 
 impl CommitPath {
-    pub(super) fn start(committer: Committer, mode: CommitMode) -> Result<Self, Error> {
+    pub(crate) fn start(committer: Committer, mode: CommitMode) -> Result<Self, Error> {
         Ok(match mode {
             CommitMode::Thread => CommitPath::Thread(CommitterThread::start(committer)?),
             CommitMode::Caller => CommitPath::Caller(Mutex::new(Some(Box::new(committer)))),
         })
     }
 
-    pub(super) async fn commit(&self, transaction: Transaction) -> Result<Committed, Error> {
+    pub(crate) async fn commit(&self, transaction: Transaction) -> Result<Committed, Error> {
         match self {
             CommitPath::Thread(thread) => {
                 thread.submit(transaction_bytes(&transaction), |reply, slot| Request::Commit { transaction, reply, _slot: slot }).await
@@ -100,14 +100,14 @@ impl CommitPath {
         }
     }
 
-    pub(super) async fn compact(&self, revision: Revision) -> Result<(), Error> {
+    pub(crate) async fn compact(&self, revision: Revision) -> Result<(), Error> {
         match self {
             CommitPath::Thread(thread) => thread.submit(0, |reply, slot| Request::Compact { revision, reply, _slot: slot }).await,
             CommitPath::Caller(committer) => lock(committer).as_mut().ok_or(Error::Closed)?.compact(revision),
         }
     }
 
-    pub(super) async fn close(&self) -> Result<(), Error> {
+    pub(crate) async fn close(&self) -> Result<(), Error> {
         match self {
             CommitPath::Thread(thread) => thread.close().await,
             CommitPath::Caller(_) => self.close_caller(),

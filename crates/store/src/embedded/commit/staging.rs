@@ -10,7 +10,7 @@ use std::sync::Arc;
 use crate::error::Error;
 use crate::memory::Memory;
 use crate::model::{Change, Committed, Entry, Op, Revision, Transaction, refuse_duplicates};
-use crate::recorded::{Recorded, Stored};
+use crate::record::{Recorded, Stored};
 
 /// The outcome of a group: `changes` in order, and the counters after it.
 #[derive(Debug)]

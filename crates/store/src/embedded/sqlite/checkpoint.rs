@@ -13,19 +13,19 @@ use std::thread::JoinHandle;
 use rusqlite::Connection;
 
 use super::database::{PAGE_BYTES, connect};
-use super::log_room::LogRoom;
-use super::options::{CHECKPOINTS_IN_A_ROW, WAL_RESTART_BYTES};
+use super::wal_reservation::WalReservation;
+use crate::embedded::options::{CHECKPOINTS_IN_A_ROW, WAL_RESTART_BYTES};
 use crate::error::Error;
 
 /// The committer's end. Dropping it ends the thread.
 #[derive(Debug)]
-pub(super) struct Checkpoints {
+pub(crate) struct Checkpoints {
     nudges: Option<SyncSender<()>>,
     log_too_long: Arc<AtomicBool>,
     thread: Option<JoinHandle<()>>,
 }
 
-pub(super) fn start(file: &Path, synced: bool, room: Option<LogRoom>) -> Result<Checkpoints, Error> {
+pub(crate) fn start(file: &Path, synced: bool, room: Option<WalReservation>) -> Result<Checkpoints, Error> {
     let copier = Copier::open(file, synced, room)?;
     // One nudge may wait: what it asks for covers all that came later.
     let (nudges, inbox) = sync_channel(1);
@@ -42,11 +42,11 @@ pub(super) fn start(file: &Path, synced: bool, room: Option<LogRoom>) -> Result<
 struct Copier {
     connection: Connection,
     page_bytes: u64,
-    room: Option<LogRoom>,
+    room: Option<WalReservation>,
 }
 
 impl Copier {
-    fn open(file: &Path, synced: bool, room: Option<LogRoom>) -> Result<Self, Error> {
+    fn open(file: &Path, synced: bool, room: Option<WalReservation>) -> Result<Self, Error> {
         let connection = connect(file, synced)?;
         // A file that an older version made keeps its own.
         let page_bytes = connection.pragma_query_value(None, "page_size", |row| row.get(0)).map_or(PAGE_BYTES as u64, i64::cast_unsigned);
@@ -79,7 +79,7 @@ impl Copier {
 
 impl Checkpoints {
     /// Asks for a checkpoint; never waits.
-    pub(super) fn nudge(&self) {
+    pub(crate) fn nudge(&self) {
         if let Some(nudges) = &self.nudges {
             // Full: one is pending already.
             let _ = nudges.try_send(());
@@ -87,11 +87,11 @@ impl Checkpoints {
     }
 
     /// Whether the log has outgrown its limit. Then no checkpoint begins before `go_on`.
-    pub(super) fn is_log_too_long(&self) -> bool {
+    pub(crate) fn is_log_too_long(&self) -> bool {
         self.log_too_long.load(Ordering::Acquire)
     }
 
-    pub(super) fn go_on(&self) {
+    pub(crate) fn go_on(&self) {
         self.log_too_long.store(false, Ordering::Release);
     }
 }

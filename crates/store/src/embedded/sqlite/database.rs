@@ -2,7 +2,7 @@
 //!
 //! In: groups of recorded changes and rows that compaction made needless. Out: the present and the places of the past, once, when the store
 //! is opened.
-//! Never: reads a value of the past (`past` does, when somebody asks for it); writes a group in more than one transaction.
+//! Never: reads a value of the past (`history_reader` does, when somebody asks for it); writes a group in more than one transaction.
 //!
 //! A row stays as long as it is a key's present value or history needs it as a change or as a state before one.
 
@@ -13,16 +13,16 @@ use std::time::Duration;
 
 use rusqlite::{Connection, OpenFlags, OptionalExtension, Row, params};
 
-use super::options::{REBUILT_BYTES, UNUSED_BYTES, VACUUM_BYTES, WAL_LIMIT_BYTES};
 use super::replay::{self, Replayed};
 use super::vfs;
+use crate::embedded::options::{REBUILT_BYTES, UNUSED_BYTES, VACUUM_BYTES, WAL_LIMIT_BYTES};
 use crate::error::Error;
 use crate::memory::Memory;
 use crate::model::Revision;
-use crate::recorded::{Gap, Place, Recorded, Stored};
+use crate::record::{Gap, Place, Recorded, Stored};
 
 /// Version of the tables below. A file with a higher number is refused.
-pub(super) const SCHEMA_VERSION: i64 = 1;
+pub(crate) const SCHEMA_VERSION: i64 = 1;
 /// Marks the file as a piecework store ("pwks").
 const APPLICATION_ID: i64 = 0x7077_6b73;
 /// Of a new file. A Pod or a Job takes 2 to 3 KB: pages of SQLite's 4 KiB have room for one, and half of what is written is empty.
@@ -53,7 +53,7 @@ const SCHEMA: &str = "
 
 /// All that the file knows, but for the values of the past.
 #[derive(Debug)]
-pub(super) struct Loaded {
+pub(crate) struct Loaded {
     pub present: BTreeMap<Arc<str>, Stored>,
     pub past: Vec<Place>,
     pub compacted: Revision,
@@ -64,7 +64,7 @@ pub(super) struct Loaded {
 }
 
 impl Loaded {
-    pub(super) fn into_memory(self) -> Memory {
+    pub(crate) fn into_memory(self) -> Memory {
         let mut memory = Memory::new(self.revision, self.compacted, self.gaps);
         memory.load(self.present, self.past.into_iter());
         memory
@@ -73,7 +73,7 @@ impl Loaded {
 
 /// What one sync makes durable.
 #[derive(Debug, Default)]
-pub(super) struct Group<'a> {
+pub(crate) struct Group<'a> {
     pub changes: Vec<&'a Recorded>,
     /// Rows no longer needed. Written after the changes, because a change may be forgotten before its first sync.
     pub needless_rows: &'a [i64],
@@ -82,21 +82,24 @@ pub(super) struct Group<'a> {
 }
 
 impl Group<'_> {
-    pub(super) fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.changes.is_empty() && self.needless_rows.is_empty() && self.compacted.is_none() && self.reserved.is_none()
     }
 }
 
 #[derive(Debug)]
-pub(super) struct Database {
+pub(crate) struct Database {
     connection: Connection,
 }
 
 /// A connection with the settings that durability rests on. `synced`: see `EmbeddedOptions`.
-pub(super) fn connect(file: &Path, synced: bool) -> Result<Connection, Error> {
+pub(crate) fn connect(file: &Path, synced: bool) -> Result<Connection, Error> {
     let settings = || -> rusqlite::Result<Connection> {
-        let connection =
-            if synced { Connection::open_with_flags_and_vfs(file, OpenFlags::default(), vfs::name())? } else { Connection::open(file)? };
+        let connection = if synced {
+            Connection::open_with_flags_and_vfs(file, OpenFlags::default(), vfs::register())?
+        } else {
+            Connection::open(file)?
+        };
         connection.busy_timeout(BUSY_TIMEOUT)?;
         if number(&connection, "page_count")? == 0 {
             connection.pragma_update(None, "page_size", PAGE_BYTES as i64)?;
@@ -115,7 +118,7 @@ pub(super) fn connect(file: &Path, synced: bool) -> Result<Connection, Error> {
 
 impl Database {
     /// `first`: revision of a new store, at least `FIRST_REVISION`. `now`: from when on the past grows old.
-    pub(super) fn open(file: &Path, first: Revision, now: Duration, synced: bool) -> Result<(Self, Loaded), Error> {
+    pub(crate) fn open(file: &Path, first: Revision, now: Duration, synced: bool) -> Result<(Self, Loaded), Error> {
         let has_crashed = synced && log_of(file).exists();
         let connection = connect(file, synced)?;
         let mut database = Database { connection };
@@ -136,7 +139,7 @@ impl Database {
         let number = |name| number(&self.connection, name).map_err(failed);
         let (version, application) = (number("user_version")?, number("application_id")?);
         if version > SCHEMA_VERSION {
-            return Err(Error::Backend(format!(
+            return Err(Error::InvalidFormat(format!(
                 "{} has schema version {version}, this piecework knows versions up to {SCHEMA_VERSION}: it was written by a newer piecework",
                 file.display()
             )));
@@ -146,7 +149,7 @@ impl Database {
         }
         let tables: i64 = self.connection.query_row("SELECT count(*) FROM sqlite_schema", [], |row| row.get(0)).map_err(failed)?;
         if version != 0 || tables != 0 {
-            return Err(Error::Backend(format!(
+            return Err(Error::InvalidFormat(format!(
                 "{} is not a piecework store (application id {application}, schema version {version})",
                 file.display()
             )));
@@ -205,7 +208,7 @@ impl Database {
     }
 
     /// Writes the whole group in one transaction and returns when it is synced.
-    pub(super) fn write(&mut self, group: &Group<'_>) -> Result<(), Error> {
+    pub(crate) fn write(&mut self, group: &Group<'_>) -> Result<(), Error> {
         let mut write = || -> rusqlite::Result<()> {
             let transaction = self.connection.transaction()?;
             {
@@ -242,7 +245,7 @@ impl Database {
     ///
     /// `lasting`: bytes that it will still hold when its present history has grown old. If these are few, nothing is done until the file
     /// can be rebuilt: each step searches all free pages, and moves history that is about to go.
-    pub(super) fn vacuum(&self, lasting: u64) -> Result<bool, Error> {
+    pub(crate) fn vacuum(&self, lasting: u64) -> Result<bool, Error> {
         let vacuum = || -> rusqlite::Result<bool> {
             let number = |name| number(&self.connection, name).map(i64::cast_unsigned);
             let (page_bytes, pages, unused) = (number("page_size")?, number("page_count")?, number("freelist_count")?);
@@ -272,14 +275,14 @@ impl Database {
     }
 
     /// Empties SQLite's cache. After deletions it is full of pages that nobody will read again, strewn over the heap of a busy time.
-    pub(super) fn forget_pages(&self) {
+    pub(crate) fn forget_pages(&self) {
         // It cannot fail on an open connection, and if it did they would stay.
         let _ = self.connection.release_memory();
     }
 
     /// Copies the whole write-ahead log and lets the next write start it over. Commits wait meanwhile; reads do not come here.
     /// False: somebody reads what is in the log, as a backup does for long.
-    pub(super) fn restart_log(&self) -> Result<bool, Error> {
+    pub(crate) fn restart_log(&self) -> Result<bool, Error> {
         let restart = || -> rusqlite::Result<bool> {
             self.connection.busy_timeout(RESTART_TIMEOUT)?;
             let busy = self.connection.query_row("PRAGMA wal_checkpoint(RESTART)", [], |row| row.get::<_, i64>(0));
@@ -291,7 +294,7 @@ impl Database {
 }
 
 /// The write-ahead log of a database. There is none after it was closed in good order.
-pub(super) fn log_of(file: &Path) -> PathBuf {
+pub(crate) fn log_of(file: &Path) -> PathBuf {
     let mut name = file.as_os_str().to_owned();
     name.push("-wal");
     name.into()

@@ -14,7 +14,7 @@ use super::database::connect;
 use crate::error::Error;
 use crate::memory::{Past, SharedMemory};
 use crate::model::{Change, Entry, Revision};
-use crate::recorded::Place;
+use crate::record::Place;
 use crate::watch::{CHANGES_PER_READ, Earlier, Portion};
 
 const READ: &str = "SELECT key, revision, create_revision, value FROM changes WHERE row = ?1";
@@ -32,7 +32,7 @@ pub(crate) struct PastChanges {
 }
 
 impl PastChanges {
-    pub(super) fn new(memory: &SharedMemory, file: &Path, prefix: &str, after: Revision, through: Revision) -> Self {
+    pub(crate) fn new(memory: &SharedMemory, file: &Path, prefix: &str, after: Revision, through: Revision) -> Self {
         PastChanges { memory: memory.clone(), file: file.to_owned(), connection: None, prefix: prefix.to_owned(), after, through }
     }
 
@@ -73,8 +73,8 @@ impl PastChanges {
 }
 
 /// What a page of a list needs of the past: the states of all keys, and the values of the first ones.
-pub(super) struct PastOfPage<'a> {
-    pub(super) past: Past,
+pub(crate) struct PastOfPage<'a> {
+    pub(crate) past: Past,
     start: &'a str,
     /// 0: all.
     limit: usize,
@@ -82,12 +82,12 @@ pub(super) struct PastOfPage<'a> {
 }
 
 impl<'a> PastOfPage<'a> {
-    pub(super) fn new(start: Option<&'a str>, limit: usize) -> Self {
+    pub(crate) fn new(start: Option<&'a str>, limit: usize) -> Self {
         PastOfPage { past: Past::new(), start: start.unwrap_or_default(), limit, with_values: BTreeSet::new() }
     }
 
     /// In the order of their revisions: the first change of a key tells what it was.
-    pub(super) fn undo(&mut self, change: Change) {
+    pub(crate) fn undo(&mut self, change: Change) {
         if &*change.key < self.start || self.past.contains_key(&change.key) {
             return;
         }

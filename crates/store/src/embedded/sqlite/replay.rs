@@ -15,7 +15,7 @@ use rusqlite::Connection;
 
 use crate::history::change_bytes;
 use crate::model::{Entry, Revision};
-use crate::recorded::{Place, Stored};
+use crate::record::{Place, Stored};
 
 /// Bytes of changes from which on they are handed from the thread that reads a store to the one that sorts it.
 const REPLAY_BATCH_BYTES: usize = 256 << 10;

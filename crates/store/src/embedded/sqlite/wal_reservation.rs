@@ -13,21 +13,21 @@ use std::path::Path;
 use rustix::fs::{FallocateFlags, fallocate, fstatvfs};
 
 use super::database::log_of;
-use super::options::WAL_ROOM_BYTES;
+use crate::embedded::options::WAL_ROOM_BYTES;
 
 /// Bytes of the disk that must be free for the write-ahead log to take its room. The last ones are for everybody: a start needs some too.
 const LEAST_FREE_BYTES: u64 = 64 << 20;
 
 /// The open log. What was taken is the log's for as long as that exists: until the store is closed in good order.
 #[derive(Debug)]
-pub(super) struct LogRoom(File);
+pub(crate) struct WalReservation(File);
 
-impl LogRoom {
+impl WalReservation {
     /// For a store that is being opened: nobody may write to the log yet.
-    pub(super) fn take(database: &Path) -> Option<Self> {
+    pub(crate) fn take(database: &Path) -> Option<Self> {
         let log = OpenOptions::new().write(true).open(log_of(database)).ok()?;
         let length = log.metadata().ok()?.len();
-        let room = LogRoom(log);
+        let room = WalReservation(log);
         if room.take_behind(length).is_err() {
             // ext4 keeps what it found before the disk was full. The same length again gives that back.
             let _ = room.0.set_len(length);
@@ -36,7 +36,7 @@ impl LogRoom {
     }
 
     /// Beside writers, so a part that an error leaves stays: its first bytes may be written to already.
-    pub(super) fn follow(&self, end: u64) {
+    pub(crate) fn follow(&self, end: u64) {
         if let Err(error) = self.take_behind(end) {
             tracing::debug!(%error, "the write-ahead log has no further room of its own");
         }
@@ -56,8 +56,9 @@ impl LogRoom {
 mod tests {
     use std::os::unix::fs::MetadataExt;
 
-    use super::super::{CommitMode, DATABASE_FILE, EmbeddedOptions, EmbeddedStore, checkpoint, database::connect};
     use super::*;
+    use crate::embedded::sqlite::{checkpoint, database::connect};
+    use crate::embedded::{CommitMode, DATABASE_FILE, EmbeddedOptions, EmbeddedStore};
 
     /// Creates a temporary directory, and checks that its filesystem can preallocate a log.
     fn directory() -> tempfile::TempDir {
@@ -101,7 +102,7 @@ mod tests {
         let file = directory.path().join(DATABASE_FILE);
         let writer = connect(&file, false).unwrap();
         writer.execute_batch("CREATE TABLE filling (bytes BLOB)").unwrap();
-        let room = LogRoom::take(&file);
+        let room = WalReservation::take(&file);
         writer.execute_batch(&format!("INSERT INTO filling VALUES (zeroblob({WAL_ROOM_BYTES}))")).unwrap();
         let checkpoints = checkpoint::start(&file, false, room).unwrap();
         checkpoints.nudge();

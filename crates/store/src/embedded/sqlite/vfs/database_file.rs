@@ -1,9 +1,10 @@
-//! What a checkpoint does to the database: it grows in large pieces, and what was copied counts only when it is on the disk.
+//! Syncs the database after every checkpoint, and repeats the checkpoint if the sync fails.
 //!
-//! In: SQLite's calls about the database and the locks of its log. Out: the same, zeros and syncs. Never: a write held back: SQLite would
-//! not hear that the last one has failed; a log that starts over while the disk lacks pages of it.
+//! SQLite does not sync after a partial checkpoint, yet never copies those frames again. Linux
+//! drops pages that it fails to write and reports the error only once, so a later sync would
+//! succeed and the WAL would be reset while the database is missing pages.
 //!
-//! Locks and offsets are those of <https://sqlite.org/walformat.html>.
+//! Lock numbers and offsets come from <https://sqlite.org/walformat.html>.
 
 use std::ffi::{c_int, c_void};
 use std::ptr::null_mut;
@@ -11,76 +12,63 @@ use std::sync::atomic::{AtomicU32, Ordering};
 
 use rusqlite::ffi::{self, SQLITE_OK, sqlite3_file, sqlite3_io_methods};
 
-use super::{Open, of};
-
-/// Bytes by which the database grows at a time. Linux caches a file in pieces as large as the write that first fills them.
-const GROWTH_BYTES: i64 = 64 << 10;
+use super::{FileState, state};
 
 const WRITE_LOCK: c_int = 0;
-/// Of who reads the database without its log. A checkpoint has it alone while it copies.
+/// Shared by readers that bypass the WAL. A checkpoint holds it exclusively while it copies.
 const FIRST_READ_LOCK: c_int = 3;
-/// The size of each part of the log's index.
-const INDEX_PART: c_int = 32 << 10;
-/// Where its first part says how many frames were copied (`nBackfill`).
-const COPIED_FRAMES: isize = 96;
+/// The size of a shared-memory region of the WAL index.
+const INDEX_REGION_BYTES: c_int = 32 << 10;
+/// The offset of `nBackfill`, the number of checkpointed frames, in the first region.
+const BACKFILL_OFFSET: isize = 96;
 
-pub(super) fn methods(others: sqlite3_io_methods) -> sqlite3_io_methods {
-    sqlite3_io_methods { xFileControl: Some(control), xSync: Some(sync), xShmLock: Some(lock), ..others }
+pub(super) fn methods(base: sqlite3_io_methods) -> sqlite3_io_methods {
+    sqlite3_io_methods { xFileControl: Some(control), xSync: Some(sync), xShmLock: Some(lock), ..base }
 }
 
 unsafe extern "C" fn control(database: *mut sqlite3_file, operation: c_int, argument: *mut c_void) -> c_int {
+    // SAFETY: `database` is open and wrapped, and the arguments are forwarded unchanged.
     unsafe {
-        match operation {
-            // With a log it comes from a checkpoint, when nobody else may write to the database.
-            ffi::SQLITE_FCNTL_SIZE_HINT if !(*of(database)).partner.is_null() => grow(database, argument.cast::<i64>().read()),
-            ffi::SQLITE_FCNTL_CKPT_DONE => (*of(database)).is_unsynced = true,
-            _ => {}
+        if operation == ffi::SQLITE_FCNTL_CKPT_DONE {
+            (*state(database)).is_unsynced = true;
         }
         unix!(xFileControl(database, operation, argument))
     }
 }
 
-/// The checkpoint will meet the same faults, and tell of them.
-unsafe fn grow(database: *mut sqlite3_file, wanted: i64) {
-    let (mut end, zeros) = (0, vec![0u8; GROWTH_BYTES as usize]);
-    let mut code = unsafe { unix!(xFileSize(database, &raw mut end)) };
-    while code == SQLITE_OK && end < wanted {
-        let length = (GROWTH_BYTES - end % GROWTH_BYTES).min(wanted - end);
-        code = unsafe { unix!(xWrite(database, zeros.as_ptr().cast(), length as c_int, end)) };
-        end += length;
-    }
-}
-
 unsafe extern "C" fn sync(database: *mut sqlite3_file, flags: c_int) -> c_int {
+    // SAFETY: `database` is open and wrapped.
     unsafe {
-        (*of(database)).is_unsynced = false;
+        (*state(database)).is_unsynced = false;
         unix!(xSync(database, flags))
     }
 }
 
 unsafe extern "C" fn lock(database: *mut sqlite3_file, first: c_int, count: c_int, flags: c_int) -> c_int {
+    // SAFETY: `database` is open and wrapped, and so is a non-null peer.
     unsafe {
-        let Open { partner: log, is_unsynced, .. } = *of(database);
-        match first {
-            _ if flags != ffi::SQLITE_SHM_UNLOCK | ffi::SQLITE_SHM_EXCLUSIVE => {}
-            WRITE_LOCK if !log.is_null() => (*of(log)).pending.give_up(),
-            FIRST_READ_LOCK if is_unsynced => end_checkpoint(database),
-            _ => {}
+        if flags == ffi::SQLITE_SHM_UNLOCK | ffi::SQLITE_SHM_EXCLUSIVE {
+            let FileState { peer: wal, is_unsynced, .. } = *state(database);
+            match first {
+                // After a rollback, another connection may commit a frame at the same offset.
+                WRITE_LOCK if !wal.is_null() => (*state(wal)).last_frame = None,
+                FIRST_READ_LOCK if is_unsynced => finish_checkpoint(database),
+                _ => {}
+            }
         }
         unix!(xShmLock(database, first, count, flags))
     }
 }
 
-/// SQLite syncs only after a checkpoint that has copied the whole log, and in a busy time that is the one which all writes wait for. It
-/// also never copies a frame twice. But Linux forgets pages that it could not write, says so once, and the next sync succeeds.
-unsafe fn end_checkpoint(database: *mut sqlite3_file) {
+/// Syncs `database`. On failure, marks all frames as not checkpointed, as crash recovery does.
+unsafe fn finish_checkpoint(database: *mut sqlite3_file) {
+    // SAFETY: `database` is open and wrapped. `nBackfill` is an aligned `u32` inside the mapped
+    // region, and the checkpoint still holds the lock that guards writes to it.
     unsafe {
         let (code, mut index) = (sync(database, ffi::SQLITE_SYNC_NORMAL), null_mut());
-        // The checkpoint has just used this part, so it is there.
-        if code != SQLITE_OK && unix!(xShmMap(database, 0, INDEX_PART, 0, &raw mut index)) == SQLITE_OK && !index.is_null() {
+        if code != SQLITE_OK && unix!(xShmMap(database, 0, INDEX_REGION_BYTES, 0, &raw mut index)) == SQLITE_OK && !index.is_null() {
             tracing::warn!(error = %ffi::Error::new(code), "the database could not be synced; its whole log will be copied again");
-            // As after a crash.
-            AtomicU32::from_ptr(index.byte_offset(COPIED_FRAMES).cast()).store(0, Ordering::SeqCst);
+            AtomicU32::from_ptr(index.byte_offset(BACKFILL_OFFSET).cast()).store(0, Ordering::SeqCst);
         }
     }
 }

@@ -1,23 +1,34 @@
-//! SQLite's way to its files (its "VFS"), for connections that sync (ADR 0037).
+//! A SQLite VFS shim that keeps the store consistent when `fsync` fails (ADR 0037).
 //!
-//! In: SQLite's calls. Out: the same calls to its own layer for Unix, but for what `log_file` and `database_file` change.
-//! Never: for a connection that commits without a sync, or that keeps its locks (`locking_mode`): frames wait for the one, and are given up
-//! with the other.
+//! The shim forwards every call to SQLite's `unix` VFS and leaves the file formats unchanged. It
+//! adds two guarantees:
 //!
-//! SAFETY, of all in here: SQLite calls a file's methods only between `open` and `close`, with buffers of the length that it names, and for
-//! the files of one connection from one thread at a time.
+//! - A commit whose sync failed is not recovered after a crash (`wal_file`; tests
+//!   `failed_commit_is_not_recovered` and `partial_retry_does_not_revive_failed_commit`).
+//! - A checkpoint whose sync failed is repeated (`database_file`; test
+//!   `checkpoint_is_repeated_after_failed_sync`).
+//!
+//! Connections must use `synchronous = FULL` and the default `locking_mode`, because the shim
+//! detects the end of a transaction or checkpoint from syncs and lock releases.
+//!
+//! # Safety
+//!
+//! SQLite calls a file's methods only between `xOpen` and `xClose`, passes buffers of the stated
+//! length, and uses the files of a connection from one thread at a time. Our methods are installed
+//! only together with a `FileState`.
+#![allow(unsafe_code)]
 
-/// Calls the method of SQLite's own layer.
+/// Calls the `unix` VFS's implementation of a method on a wrapped file.
 macro_rules! unix {
     ($method:ident($file:expr $(, $argument:expr)*)) => {
-        (*(*of($file)).unix).$method.map_or(ffi::SQLITE_IOERR, |method| method($file $(, $argument)*))
+        (*(*state($file)).unix).$method.map_or(ffi::SQLITE_IOERR, |method| method($file $(, $argument)*))
     };
 }
 
 mod database_file;
-mod log_file;
 #[cfg(test)]
 mod tests;
+mod wal_file;
 
 use std::ffi::{CStr, c_char, c_int};
 use std::ptr::null_mut;
@@ -25,75 +36,80 @@ use std::sync::Once;
 
 use rusqlite::ffi::{self, SQLITE_OK, sqlite3_file, sqlite3_io_methods, sqlite3_vfs};
 
-use log_file::Pending;
-
-/// What a connection is opened with. That fails if SQLite has refused the layer.
-pub(super) fn name() -> &'static CStr {
+/// Registers the VFS once and returns its name. A failure surfaces when a connection is opened.
+pub(super) fn register() -> &'static CStr {
     const NAME: &CStr = c"piecework";
     static REGISTRATION: Once = Once::new();
-    // SAFETY: SQLite's own layer is static, and the copy is never freed.
+    // SAFETY: the `unix` VFS is static, and the copy is never freed.
     REGISTRATION.call_once(|| unsafe {
-        if let Some(unix) = unix().as_ref() {
-            let own = sqlite3_vfs { zName: NAME.as_ptr(), pNext: null_mut(), xOpen: Some(open), ..*unix };
-            ffi::sqlite3_vfs_register(Box::leak(Box::new(own)), 0);
+        if let Some(unix) = unix_vfs().as_ref() {
+            let shim = sqlite3_vfs { zName: NAME.as_ptr(), pNext: null_mut(), xOpen: Some(open), ..*unix };
+            ffi::sqlite3_vfs_register(Box::leak(Box::new(shim)), 0);
         }
     });
     NAME
 }
 
-fn unix() -> *mut sqlite3_vfs {
-    // SAFETY: the name ends with a zero.
+fn unix_vfs() -> *mut sqlite3_vfs {
+    // SAFETY: the name is NUL-terminated.
     unsafe { ffi::sqlite3_vfs_find(c"unix".as_ptr()) }
 }
 
-/// What belongs to an open database or write-ahead log. The file points at `methods`, and so at all of this.
+/// The shim's state for an open database or WAL file.
 #[repr(C)]
-struct Open {
+struct FileState {
+    /// Must be first: the file's `pMethods` doubles as the pointer to this struct.
     methods: sqlite3_io_methods,
     unix: *const sqlite3_io_methods,
-    /// Of a database its log, while that is open, and the other way round.
-    partner: *mut sqlite3_file,
-    /// Of a log.
-    pending: Pending,
-    /// Of a database: a checkpoint has written to it since its last sync.
+    /// The WAL of a database, or the database of a WAL. Null if that file is not open.
+    peer: *mut sqlite3_file,
+    /// WAL only: the byte offset of the current transaction's last unsynced frame.
+    last_frame: Option<i64>,
+    /// Database only: true if a checkpoint has written pages since the last sync.
     is_unsynced: bool,
 }
 
-unsafe fn of(file: *mut sqlite3_file) -> *mut Open {
-    unsafe { (*file).pMethods.cast::<Open>().cast_mut() }
+/// Returns the state of `file`, which must have been wrapped by [`open`] and still be open.
+unsafe fn state(file: *mut sqlite3_file) -> *mut FileState {
+    // SAFETY: the caller guarantees that `file` is open.
+    unsafe { (*file).pMethods.cast::<FileState>().cast_mut() }
 }
 
-unsafe extern "C" fn open(_: *mut sqlite3_vfs, name: *const c_char, file: *mut sqlite3_file, flags: c_int, granted: *mut c_int) -> c_int {
+unsafe extern "C" fn open(_: *mut sqlite3_vfs, name: *const c_char, file: *mut sqlite3_file, flags: c_int, out_flags: *mut c_int) -> c_int {
+    // SAFETY: a successful `xOpen` initializes `file`. SQLite opens a WAL after its database and
+    // through the same VFS, so the database is already wrapped.
     unsafe {
-        let code = (*unix()).xOpen.map_or(ffi::SQLITE_CANTOPEN, |open| open(unix(), name, file, flags, granted));
+        let code = (*unix_vfs()).xOpen.map_or(ffi::SQLITE_CANTOPEN, |open| open(unix_vfs(), name, file, flags, out_flags));
         if code != SQLITE_OK || flags & (ffi::SQLITE_OPEN_MAIN_DB | ffi::SQLITE_OPEN_WAL) == 0 {
             return code;
         }
         let unix = (*file).pMethods;
-        let closing = sqlite3_io_methods { xClose: Some(close), ..*unix };
-        let (methods, partner) = if flags & ffi::SQLITE_OPEN_WAL == 0 {
-            (database_file::methods(closing), null_mut())
+        let base = sqlite3_io_methods { xClose: Some(close), ..*unix };
+        let (methods, peer) = if flags & ffi::SQLITE_OPEN_WAL == 0 {
+            (database_file::methods(base), null_mut())
         } else {
             let database = ffi::sqlite3_database_file_object(name);
-            // Otherwise SQLite pads each commit, and writes the last of that after its sync.
+            // Without this capability (on by default), SQLite pads commits with extra frames,
+            // which `wal_file` does not handle.
             if unix!(xDeviceCharacteristics(database)) & ffi::SQLITE_IOCAP_POWERSAFE_OVERWRITE == 0 {
                 return SQLITE_OK;
             }
-            (*of(database)).partner = file;
-            (log_file::methods(closing), database)
+            (*state(database)).peer = file;
+            (wal_file::methods(base), database)
         };
-        (*file).pMethods = Box::into_raw(Box::new(Open { methods, unix, partner, pending: Pending::default(), is_unsynced: false })).cast();
+        (*file).pMethods = Box::into_raw(Box::new(FileState { methods, unix, peer, last_frame: None, is_unsynced: false })).cast();
         SQLITE_OK
     }
 }
 
 unsafe extern "C" fn close(file: *mut sqlite3_file) -> c_int {
+    // SAFETY: `open` boxed the state, and SQLite closes a file once. A non-null peer is still open.
     unsafe {
-        let open = Box::from_raw(of(file));
-        if !open.partner.is_null() {
-            (*of(open.partner)).partner = null_mut();
+        let FileState { unix, peer, .. } = *Box::from_raw(state(file));
+        if !peer.is_null() {
+            (*state(peer)).peer = null_mut();
         }
-        (*file).pMethods = open.unix;
-        (*open.unix).xClose.map_or(SQLITE_OK, |close| close(file))
+        (*file).pMethods = unix;
+        (*unix).xClose.map_or(SQLITE_OK, |close| close(file))
     }
 }

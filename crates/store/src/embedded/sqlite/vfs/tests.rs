@@ -3,12 +3,12 @@
 
 use std::collections::BTreeMap;
 use std::ffi::c_void;
+use std::sync::OnceLock;
 
 use proptest::prelude::*;
 use rusqlite::Connection;
 
-use super::super::database::{PAGE_BYTES, connect};
-use super::log_file::COALESCED_BYTES;
+use super::super::database::connect;
 use super::*;
 
 /// Out: a connection of ours, and one of another tool.
@@ -22,21 +22,6 @@ fn pair(directory: &tempfile::TempDir) -> [Connection; 2] {
 fn rows(connection: &Connection) -> BTreeMap<u8, Vec<u8>> {
     let mut all = connection.prepare("SELECT key, value FROM rows").unwrap();
     all.query_map([], |row| Ok((row.get(0)?, row.get(1)?))).unwrap().map(Result::unwrap).collect()
-}
-
-#[test]
-#[ignore = "requires /proc/thread-self/io"]
-fn a_commit_takes_few_writes() {
-    let writes = || -> Option<usize> {
-        std::fs::read_to_string("/proc/thread-self/io").ok()?.lines().find_map(|line| line.strip_prefix("syscw: ")?.parse().ok())
-    };
-    let directory = tempfile::tempdir().unwrap();
-    let [own, _] = pair(&directory);
-    for (bytes, expected) in [(PAGE_BYTES, 1), (COALESCED_BYTES / 2, 1), (2 * COALESCED_BYTES, 3)] {
-        let before = writes().expect("the kernel has no per-task I/O accounting");
-        own.execute("INSERT INTO rows VALUES (NULL, zeroblob(?1))", [bytes as i64]).unwrap();
-        assert_eq!(writes(), Some(before + expected), "{bytes}");
-    }
 }
 
 #[test]
@@ -58,12 +43,12 @@ fn on_bad_disk(connection: &Connection, which: c_int, disk: impl FnOnce(&mut sql
     // SAFETY: the connection is open all the time, and the other methods are never freed.
     unsafe {
         assert_eq!(ffi::sqlite3_file_control(connection.handle(), c"main".as_ptr(), which, (&raw mut file).cast()), SQLITE_OK);
-        let (good, mut bad) = (((*of(file)).unix, (*of(file)).methods), *(*of(file)).unix);
+        let (good, mut bad) = (((*state(file)).unix, (*state(file)).methods), *(*state(file)).unix);
         disk(&mut bad);
-        let layer = if which == ffi::SQLITE_FCNTL_FILE_POINTER { database_file::methods } else { log_file::methods };
-        ((*of(file)).unix, (*of(file)).methods) = (Box::leak(Box::new(bad)), layer(bad));
+        let layer = if which == ffi::SQLITE_FCNTL_FILE_POINTER { database_file::methods } else { wal_file::methods };
+        ((*state(file)).unix, (*state(file)).methods) = (Box::leak(Box::new(bad)), layer(bad));
         work();
-        ((*of(file)).unix, (*of(file)).methods) = good;
+        ((*state(file)).unix, (*state(file)).methods) = good;
     }
 }
 
@@ -85,25 +70,54 @@ fn nothing_is_committed_of_which_a_part_was_not_written() {
         on_bad_disk(&own, ffi::SQLITE_FCNTL_JOURNAL_POINTER, full, fails);
     };
     on_full_disk("INSERT INTO rows VALUES (1, x'01')");
-    // The second statement reads what the first has left pending, and is rolled back alone.
+    // The small cache spills part of this transaction to the WAL before the disk fills up.
     own.execute_batch("PRAGMA cache_size = 2; BEGIN; INSERT INTO rows VALUES (2, randomblob(100000))").unwrap();
-    on_full_disk("INSERT INTO rows SELECT key + 1, substr(value, -1) FROM rows");
-    assert!(own.execute_batch("COMMIT").is_err() && own.is_autocommit());
+    on_full_disk("COMMIT");
+    assert!(own.is_autocommit());
     own.execute_batch("INSERT INTO rows VALUES (4, x'04')").unwrap();
     assert!([own, other].iter().all(|connection| rows(connection) == BTreeMap::from([(4, vec![4])])));
 }
 
 #[test]
-fn a_commit_whose_sync_has_failed_does_not_come_back() {
-    let [directory, crashed] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+fn failed_commit_is_not_recovered() {
+    let directory = tempfile::tempdir().unwrap();
     let [own, _] = pair(&directory);
     own.execute_batch("INSERT INTO rows VALUES (1, x'01')").unwrap();
     let refused = || assert!(own.execute_batch("INSERT INTO rows VALUES (2, x'02')").is_err());
     on_bad_disk(&own, ffi::SQLITE_FCNTL_JOURNAL_POINTER, |disk| disk.xSync = Some(unsynced), refused);
+    assert_eq!(recover_rows(&directory), BTreeMap::from([(1, vec![1])]));
+}
+
+/// Returns the rows that SQLite would recover if the process crashed now.
+fn recover_rows(directory: &tempfile::TempDir) -> BTreeMap<u8, Vec<u8>> {
+    let copy = tempfile::tempdir().unwrap();
     for name in ["store.db", "store.db-wal"] {
-        std::fs::copy(directory.path().join(name), crashed.path().join(name)).unwrap();
+        std::fs::copy(directory.path().join(name), copy.path().join(name)).unwrap();
     }
-    assert_eq!(rows(&Connection::open(crashed.path().join("store.db")).unwrap()), BTreeMap::from([(1, vec![1])]));
+    rows(&Connection::open(copy.path().join("store.db")).unwrap())
+}
+
+#[test]
+fn partial_retry_does_not_revive_failed_commit() {
+    static UNIX: OnceLock<sqlite3_io_methods> = OnceLock::new();
+    unsafe extern "C" fn write_headers_only(file: *mut sqlite3_file, bytes: *const c_void, length: c_int, offset: i64) -> c_int {
+        if length != wal_file::FRAME_HEADER_BYTES {
+            return ffi::SQLITE_FULL;
+        }
+        // SAFETY: the arguments are forwarded unchanged to the file's original method.
+        unsafe { UNIX.get().unwrap().xWrite.unwrap()(file, bytes, length, offset) }
+    }
+
+    let directory = tempfile::tempdir().unwrap();
+    let [connection, _] = pair(&directory);
+    let insert = || assert!(connection.execute_batch("INSERT INTO rows VALUES (1, zeroblob(30000))").is_err());
+    on_bad_disk(&connection, ffi::SQLITE_FCNTL_JOURNAL_POINTER, |disk| disk.xSync = Some(unsynced), insert);
+    let fail_page_writes = |disk: &mut sqlite3_io_methods| {
+        UNIX.get_or_init(|| *disk);
+        disk.xWrite = Some(write_headers_only);
+    };
+    on_bad_disk(&connection, ffi::SQLITE_FCNTL_JOURNAL_POINTER, fail_page_writes, insert);
+    assert!(recover_rows(&directory).is_empty());
 }
 
 #[test]
@@ -123,7 +137,7 @@ fn a_rebuilding_that_the_disk_refuses_loses_nothing() {
 }
 
 #[test]
-fn pages_that_the_disk_has_lost_are_copied_again() {
+fn checkpoint_is_repeated_after_failed_sync() {
     let directory = tempfile::tempdir().unwrap();
     let [own, reader] = pair(&directory);
     own.execute("INSERT INTO rows VALUES (1, ?1)", [vec![1; 100_000]]).unwrap();
