@@ -311,7 +311,7 @@ fn reserved(names: &[String], node_name: Option<&str>, listens: IpAddr) -> Vec<S
 /// Before anybody is served, and before a controller works.
 async fn claim_directory(plan: &Plan, apiserver: &ApiServer) -> anyhow::Result<()> {
     // Backups and copies of a store have the same one.
-    let namespaces = kube::Api::<Namespace>::all(client(apiserver, "system:piecework:server"));
+    let namespaces = piecework_client::Api::<Namespace>::all(client(apiserver, "system:piecework:server"));
     let cluster = namespaces.get("kube-system").await.context("read the namespace kube-system")?.metadata.uid.unwrap_or_default();
     node_directory::claim(&plan.state, &Owner { node: &plan.node_name, cluster: &cluster, runtime: &plan.runtime })
 }

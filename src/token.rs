@@ -11,7 +11,8 @@ use std::{
 use anyhow::{Context, bail};
 use jiff::SignedDuration;
 use k8s_openapi::api::core::v1::Secret;
-use kube::{Api, api::PostParams};
+use kube::api::PostParams;
+use piecework_client::Api;
 use piecework_api::bootstrap_token::{self, ID_LENGTH, NAMESPACE, SECRET_LENGTH, Token};
 use piecework_client::clock::{Clock, SystemClock};
 
@@ -48,7 +49,7 @@ async fn create(options: TokenCreateOptions) -> anyhow::Result<()> {
     let expires = if ttl.is_zero() { None } else { Some(SystemClock.now().checked_add(ttl).context("--ttl")?) };
     let token = Token { id: random(ID_LENGTH)?, secret: random(SECRET_LENGTH)? };
     let secret = bootstrap_token::secret(&token, expires, &options.groups, &options.description);
-    let secret: Secret = piecework_json::from_value(&secret)?;
+    let secret: Secret = piecework_codec::from_value(&secret)?;
     let secrets: Api<Secret> = Api::namespaced(client, NAMESPACE);
     secrets.create(&PostParams::default(), &secret).await.context("create the token")?;
     writeln!(std::io::stdout(), "{}.{}", token.id, token.secret).context("write the token to standard output")?;

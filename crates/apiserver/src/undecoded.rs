@@ -6,7 +6,7 @@
 use jiff::Timestamp;
 use piecework_api::kinds::Kind;
 use piecework_json::{
-    Excerpt::{self, All, Only},
+    Projection::{self, All, Only},
     Value, fields_of, json,
 };
 use piecework_store::{Entry, Revision};
@@ -14,7 +14,7 @@ use piecework_store::{Entry, Revision};
 use crate::{aside::LARGE_BYTES, decoded::CHECKED_REVISIONS, deletion, found::Found, keys, state::State};
 
 /// All that `deletion::plan`, the preconditions and the rule for nodes read.
-const OUTLINE: Excerpt = Only(&[
+const OUTLINE: Projection = Only(&[
     (
         "metadata",
         Only(&[("deletionGracePeriodSeconds", All), ("deletionTimestamp", All), ("finalizers", All), ("name", All), ("uid", All)]),
@@ -34,7 +34,7 @@ pub(crate) fn is_undecoded(state: &State, kind: &Kind, entry: &Entry) -> bool {
 
 /// A few fields of the object, and its resourceVersion. Must never be stored or sent.
 pub(crate) fn outline(entry: &Entry) -> Option<Value> {
-    let mut outline = piecework_json::from_slice(OUTLINE.of(str::from_utf8(&entry.value).ok()?)?.as_bytes()).ok()?;
+    let mut outline = piecework_json::from_slice(OUTLINE.apply(str::from_utf8(&entry.value).ok()?)?.as_bytes()).ok()?;
     keys::set_revision(&mut outline, entry.mod_revision);
     Some(outline)
 }

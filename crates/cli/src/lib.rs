@@ -46,8 +46,9 @@ impl Context {
 }
 
 /// Runs one verb to its end and returns the process's exit code: 0 done, 1 failed. Errors are printed to stderr.
-pub async fn run_verb(client: kube::Client, verb: Verb) -> u8 {
-    run_in(&Context::new(client), verb).await
+pub fn run_verb(client: kube::Client, verb: Verb) -> futures::future::LocalBoxFuture<'static, u8> {
+    // Boxed so that the future is compiled in this crate instead of in each caller.
+    Box::pin(async move { run_in(&Context::new(client), verb).await })
 }
 
 /// Like `run_verb` with given streams and clock.

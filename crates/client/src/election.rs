@@ -7,11 +7,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::Api;
 use jiff::Timestamp;
 use k8s_openapi::api::coordination::v1::{Lease, LeaseSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{MicroTime, ObjectMeta};
 use kube::api::PostParams;
-use kube::{Api, Client, Error};
+use kube::{Client, Error};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::clock::Clock;

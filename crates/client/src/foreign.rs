@@ -67,12 +67,12 @@ pub fn is_watch(request: &Request<Body>) -> bool {
 mod tests {
     use std::convert::Infallible;
 
+    use crate::Api;
     use bytes::Bytes;
     use futures::future::join_all;
     use http_body::Frame;
     use http_body_util::StreamBody;
     use k8s_openapi::api::core::v1::Pod;
-    use kube::Api;
     use serde_json::json;
     use tokio::time::Instant;
 
@@ -89,7 +89,7 @@ mod tests {
         let server = FakeServer::default();
         (0..REQUESTS_AT_ONCE).for_each(|_| server.fail_next("create", Fault::Hang));
         let api: Api<Pod> = Api::namespaced(considerate(server.client()), "ns");
-        let pod: Pod = serde_json::from_value(json!({"metadata": {"name": "p", "namespace": "ns"}})).unwrap();
+        let pod: Pod = piecework_codec::from_value(json!({"metadata": {"name": "p", "namespace": "ns"}})).unwrap();
         let (api, pod, begun) = (&api, &pod, Instant::now());
         let requests = (0..=REQUESTS_AT_ONCE).map(|_| async move {
             let answer = create(api, "tester", pod).await;

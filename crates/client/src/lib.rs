@@ -5,6 +5,7 @@
 //! Never: a decision about a Job; a private wire to the store; unordered iteration (std HashMap) or `select!` without `biased`.
 
 pub mod any_certificate;
+mod api;
 pub mod backoff;
 pub mod clock;
 pub mod clock_jump;
@@ -18,6 +19,8 @@ pub mod patch;
 pub mod path;
 pub mod recorder;
 pub mod workqueue;
+
+pub use api::Api;
 
 #[cfg(test)]
 mod fake_server;

@@ -1,18 +1,18 @@
 //! Writes of which only the stored metadata is wanted: decoding a whole Pod costs a controller about as much as the rest of the request.
 //! And what it means when one was refused.
 //!
-//! In: a typed `kube::Api`, what to write. Out: its name and version, or the server's error unchanged. Never: another request than kube's
+//! In: a typed `crate::Api`, what to write. Out: its name and version, or the server's error unchanged. Never: another request than kube's
 //! own methods make.
 
+use crate::Api;
 use http::{HeaderValue, Method, Request, header};
-use kube::{Api, Error, Resource, api::DeleteParams};
-use piecework_json::Excerpt::{self, All, Only};
+use kube::{Error, Resource, api::DeleteParams};
+use piecework_codec::Codec;
 use piecework_json::fields_of;
-use serde::{Deserialize, Serialize, de::DeserializeOwned};
+use serde::{Deserialize, Serialize};
 use std::{fmt::Debug, marker::PhantomData};
 
-use crate::informer::decoding;
-use crate::patch::{Patch, body, is_conflict, is_not_found, send};
+use crate::patch::{Patch, is_conflict, is_not_found, send};
 use crate::path::escape;
 
 /// What a server may answer with that has nothing more to say.
@@ -35,9 +35,8 @@ pub struct Written {
 impl Written {
     /// From the text of an object, of which nothing is read that comes after its metadata.
     pub(crate) fn of(object: &str) -> Result<Self, Error> {
-        const WANTED: Excerpt = Only(&[("name", All), ("namespace", All), ("resourceVersion", All)]);
         match fields_of(object).find(|(name, _)| *name == "metadata") {
-            Some((_, metadata)) => decoding::decode(metadata, WANTED),
+            Some((_, metadata)) => serde_json::from_str(metadata),
             None => serde_json::from_str(object).map(|stored: Stored| stored.metadata),
         }
         .map_err(Error::SerdeError)
@@ -47,14 +46,14 @@ impl Written {
 /// An object as the body of a request.
 pub struct Encoded<K>(Vec<u8>, PhantomData<K>);
 
-impl<K: Serialize> Encoded<K> {
+impl<K: Codec> Encoded<K> {
     pub fn of(object: &K) -> Result<Self, Error> {
-        Ok(Encoded(body(object)?, PhantomData))
+        Ok(Encoded(object.to_json().map_err(Error::SerdeError)?, PhantomData))
     }
 }
 
 /// Creates the object.
-pub async fn create<K: Resource + Serialize + Clone>(api: &Api<K>, field_manager: &str, object: &K) -> Result<Written, Error> {
+pub async fn create<K: Resource + Codec + Clone>(api: &Api<K>, field_manager: &str, object: &K) -> Result<Written, Error> {
     create_encoded(api, field_manager, Encoded::of(object)?).await
 }
 
@@ -65,7 +64,7 @@ pub async fn create_encoded<K: Resource + Clone>(api: &Api<K>, field_manager: &s
 
 /// Replaces the status subresource of `object`, which needs no more than its metadata (all of it: the server takes labels from here) and
 /// the new status.
-pub async fn replace_status<K: Resource + Serialize + Clone>(api: &Api<K>, field_manager: &str, object: &K) -> Result<Written, Error> {
+pub async fn replace_status<K: Resource + Codec + Clone>(api: &Api<K>, field_manager: &str, object: &K) -> Result<Written, Error> {
     let name = escape(object.meta().name.as_deref().unwrap_or_default());
     whole(api, Method::PUT, &format!("/{name}/status"), field_manager, Encoded::of(object)?).await
 }
@@ -85,14 +84,14 @@ async fn whole<K: Resource + Clone>(
         .header(header::CONTENT_TYPE, "application/json")
         .body(object.0)
         .map_err(Error::HttpError)?;
-    Written::of(&api.clone().into_client().request_text(request).await?)
+    Written::of(&api.raw.send(request).await?)
 }
 
 /// Deletes the object `name`; what it was is not read.
 pub async fn delete<K: Resource + Clone>(api: &Api<K>, name: &str, parameters: &DeleteParams) -> Result<(), Error> {
     let mut request = kube::core::Request::new(api.resource_url()).delete(&escape(name), parameters).map_err(Error::BuildRequest)?;
     request.headers_mut().insert(header::ACCEPT, HeaderValue::from_static(METADATA));
-    api.clone().into_client().request_text(request).await.map(drop)
+    api.raw.send(request).await.map(drop)
 }
 
 /// After a write that was refused and whose only precondition was `uid`: `Ok` if that object is gone.
@@ -101,7 +100,7 @@ pub async fn delete<K: Resource + Clone>(api: &Api<K>, name: &str, parameters: &
 /// first would count a Pod that still has its finalizer, so the server is asked which it is.
 pub async fn unless_gone<K>(api: &Api<K>, name: &str, uid: &str, refused: Error) -> Result<(), Error>
 where
-    K: DeserializeOwned + Clone + Debug,
+    K: Codec + Clone + Debug,
 {
     if is_not_found(&refused) {
         return Ok(());
@@ -149,7 +148,7 @@ mod tests {
     async fn what_was_created_is_patched() {
         let server = FakeServer::default();
         let api: Api<Pod> = Api::namespaced(server.client(), "ns");
-        let pod = serde_json::from_value(json!({"metadata": {"name": "p", "namespace": "ns"}, "spec": {"containers": []}})).unwrap();
+        let pod = piecework_codec::from_value(json!({"metadata": {"name": "p", "namespace": "ns"}, "spec": {"containers": []}})).unwrap();
         let created = create(&api, "a tester", &pod).await.unwrap();
         assert_eq!(created.name.as_deref(), Some("p"));
         assert_eq!(server.requests()[0].query, "fieldManager=a%20tester");

@@ -1,13 +1,15 @@
 //! Patches of the three kinds, and the questions that writers ask of an error.
 //!
-//! In: a typed `kube::Api`, a name and a JSON document. Out: the object as stored, or the server's error unchanged. Never: retries; whoever
+//! In: a typed `crate::Api`, a name and a JSON document. Out: the object as stored, or the server's error unchanged. Never: retries; whoever
 //! decides to write decides that too.
 //!
 //! kube's own JSON patch needs a feature that this tree leaves out; all three kinds go one way here.
 
+use crate::Api;
 use http::{Method, Request, header};
-use kube::{Api, Error, Resource};
-use serde::{Serialize, de::DeserializeOwned};
+use kube::{Error, Resource};
+use piecework_codec::Codec;
+use serde::Serialize;
 use serde_json::Value;
 
 use crate::path::escape;
@@ -36,20 +38,20 @@ impl<D> Patch<D> {
 /// Patches the object `name`.
 pub async fn patch<K>(api: &Api<K>, name: &str, field_manager: &str, patch: &Patch) -> Result<K, Error>
 where
-    K: Resource + DeserializeOwned + Clone,
+    K: Resource + Codec + Clone,
 {
-    serde_json::from_str(&send(api, name, None, field_manager, patch).await?).map_err(Error::SerdeError)
+    K::from_json(&send(api, name, None, field_manager, patch).await?).map_err(Error::SerdeError)
 }
 
 /// Patches the status subresource of the object `name`.
 pub async fn patch_status<K>(api: &Api<K>, name: &str, field_manager: &str, patch: &Patch) -> Result<K, Error>
 where
-    K: Resource + DeserializeOwned + Clone,
+    K: Resource + Codec + Clone,
 {
-    serde_json::from_str(&send(api, name, Some("status"), field_manager, patch).await?).map_err(Error::SerdeError)
+    K::from_json(&send(api, name, Some("status"), field_manager, patch).await?).map_err(Error::SerdeError)
 }
 
-pub(crate) fn body(document: &impl Serialize) -> Result<Vec<u8>, Error> {
+fn body(document: &impl Serialize) -> Result<Vec<u8>, Error> {
     // Room for most.
     let mut body = Vec::with_capacity(1024);
     serde_json::to_writer(&mut body, document).map_err(Error::SerdeError)?;
@@ -75,7 +77,7 @@ where
         .header(header::CONTENT_TYPE, content_type)
         .body(body(document)?)
         .map_err(Error::HttpError)?;
-    api.clone().into_client().request_text(request).await
+    api.raw.send(request).await
 }
 
 fn target(collection: &str, name: &str, subresource: Option<&str>, field_manager: &str) -> String {

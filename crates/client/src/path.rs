@@ -5,9 +5,9 @@
 
 use std::fmt::Debug;
 
-use kube::Api;
+use crate::Api;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
-use serde::de::DeserializeOwned;
+use piecework_codec::Codec;
 
 /// Longest name that is asked for; a longer one would not fit into the head of a request.
 const NAME_BYTES: usize = 16 << 10;
@@ -24,7 +24,7 @@ pub fn escape(text: &str) -> String {
 ///
 /// # Errors
 /// Those of the request.
-pub async fn find<K: Clone + DeserializeOwned + Debug>(api: &Api<K>, name: &str) -> kube::Result<Option<K>> {
+pub async fn find<K: Clone + Codec + Debug>(api: &Api<K>, name: &str) -> kube::Result<Option<K>> {
     if matches!(name, "" | "." | "..") || name.contains(['/', '%']) || name.len() > NAME_BYTES {
         return Ok(None);
     }

@@ -9,7 +9,8 @@ use crate::{
     writes::FIELD_MANAGER,
 };
 use k8s_openapi::api::rbac::v1::ClusterRole;
-use kube::{Api, Client};
+use kube::Client;
+use piecework_client::Api;
 use piecework_client::{
     informer::{Cache, Delta},
     patch::{Patch, is_conflict, is_not_found, patch},

@@ -10,8 +10,9 @@ use crate::{
     writes::{self, FIELD_MANAGER},
 };
 use k8s_openapi::api::core::v1::{ConfigMap, Secret};
-use kube::{Api, Client, api::PropagationPolicy};
+use kube::{Client, api::PropagationPolicy};
 use piecework_api::bootstrap_token::{CLUSTER_INFO, CLUSTER_INFO_NAMESPACE, NAMESPACE, SECRET_PREFIX};
+use piecework_client::Api;
 use piecework_client::{
     clock::Clock,
     informer::{Cache, Delta},

@@ -6,17 +6,17 @@
 
 use k8s_openapi::api::core::v1::{Pod, PodSpec, PodStatus, Volume};
 use piecework_client::informer::decoding::{self, METADATA};
-use piecework_json::Excerpt::{self, All, AllBut, Nothing, Only};
+use piecework_json::Projection::{self, All, AllBut, Nothing, Only};
 use piecework_reconcile::{
     job::pods::settled,
     ownership::{self, TRACKING_FINALIZER},
 };
 
-const CONTAINERS: Excerpt =
+const CONTAINERS: Projection =
     AllBut(&[("args", Nothing), ("command", Nothing), ("env", Nothing), ("envFrom", Nothing), ("volumeMounts", Nothing)]);
-const VOLUMES: (&str, Excerpt) = ("volumes", Only(&[("name", All), ("ephemeral", All), ("persistentVolumeClaim", All)]));
-const OF_ANY: Excerpt = AllBut(&[METADATA, ("spec", AllBut(&[("containers", CONTAINERS), ("initContainers", CONTAINERS), VOLUMES]))]);
-const OF_SETTLED: Excerpt = Only(&[
+const VOLUMES: (&str, Projection) = ("volumes", Only(&[("name", All), ("ephemeral", All), ("persistentVolumeClaim", All)]));
+const OF_ANY: Projection = AllBut(&[METADATA, ("spec", AllBut(&[("containers", CONTAINERS), ("initContainers", CONTAINERS), VOLUMES]))]);
+const OF_SETTLED: Projection = Only(&[
     ("metadata", AllBut(&[("annotations", Nothing), ("managedFields", Nothing)])),
     ("spec", Only(&[("nodeName", All), VOLUMES])),
     ("status", Only(&[("conditions", All), ("phase", All), ("podIP", All), ("reason", All)])),
@@ -87,7 +87,7 @@ mod tests {
     fn pod(finalizers: Value) -> Pod {
         let labels = json!({"controller-uid": "j", "batch.kubernetes.io/controller-uid": "j"});
         let owner = json!({"apiVersion": "batch/v1", "kind": "Job", "name": "job", "uid": "j", "controller": true});
-        serde_json::from_value(json!({
+        piecework_codec::from_value(json!({
             "metadata": {"name": "p", "finalizers": finalizers, "labels": labels, "ownerReferences": [owner], "annotations": {"a": "b"}},
             "spec": {"nodeName": "n", "containers": [{"name": "main", "image": "busybox", "env": [{"name": "A"}]}],
                 "volumes": [{"name": "a", "emptyDir": {}}, {"name": "b", "persistentVolumeClaim": {"claimName": "c"}}]},

@@ -19,10 +19,11 @@ use k8s_openapi::{
     apimachinery::pkg::apis::meta::v1::Time,
 };
 use kube::{
-    Api, Client,
+    Client,
     api::{ListParams, PostParams, PropagationPolicy},
 };
 use piecework_api::{certificates::Request, time::whole_seconds};
+use piecework_client::Api;
 use piecework_client::{
     clock::Clock,
     informer::{Cache, Delta, Informer, object_key},

@@ -10,8 +10,9 @@ use crate::{
     writes,
 };
 use k8s_openapi::api::{core::v1::Pod, policy::v1::PodDisruptionBudget};
-use kube::{Api, Client};
+use kube::Client;
 use piecework_api::pod::is_ready;
+use piecework_client::Api;
 use piecework_client::{
     clock::Clock,
     informer::{Cache, Delta, object_key},

@@ -18,8 +18,9 @@ use k8s_openapi::{
     },
     apimachinery::pkg::apis::meta::v1::ObjectMeta,
 };
-use kube::{Api, Client, api::PropagationPolicy};
+use kube::{Client, api::PropagationPolicy};
 use piecework_api::pod;
+use piecework_client::Api;
 use piecework_client::{
     informer::{Cache, Delta, object_key},
     patch::{is_already_exists, is_conflict, is_not_found},

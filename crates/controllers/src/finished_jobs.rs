@@ -22,7 +22,7 @@ mod tests {
 
     fn job(condition: &str, template: &Value) -> Job {
         let status = json!({"conditions": [{"type": condition, "status": "True"}]});
-        serde_json::from_value(json!({"spec": {"ttlSecondsAfterFinished": 5, "template": template}, "status": status})).unwrap()
+        piecework_codec::from_value(json!({"spec": {"ttlSecondsAfterFinished": 5, "template": template}, "status": status})).unwrap()
     }
 
     #[test]

@@ -22,8 +22,9 @@ use k8s_openapi::{
     },
     apimachinery::pkg::apis::meta::v1::ObjectMeta,
 };
-use kube::{Api, Client, api::ListParams};
+use kube::{Client, api::ListParams};
 use piecework_api::{kinds::Kind, pod};
+use piecework_client::Api;
 use piecework_client::informer::{Cache, Informer};
 use piecework_reconcile::{job::pods::settled, ownership};
 
@@ -41,9 +42,9 @@ pub const NOBODY: &str = "";
 pub const BY_OWNER: &str = "owner";
 
 /// What an informer can follow.
-pub trait Followed: kube::Resource + Clone + serde::de::DeserializeOwned + std::fmt::Debug + Send + Sync + 'static {}
+pub trait Followed: kube::Resource + Clone + piecework_codec::Codec + std::fmt::Debug + Send + Sync + 'static {}
 
-impl<K: kube::Resource + Clone + serde::de::DeserializeOwned + std::fmt::Debug + Send + Sync + 'static> Followed for K {}
+impl<K: kube::Resource + Clone + piecework_codec::Codec + std::fmt::Debug + Send + Sync + 'static> Followed for K {}
 
 pub struct Watched<K> {
     pub kind: &'static Kind,

@@ -30,6 +30,7 @@ mod volumes;
 mod work;
 mod writes;
 
+use futures::future::BoxFuture;
 use informers::Informers;
 use piecework_client::{
     clock::Clock,
@@ -90,7 +91,12 @@ impl Default for Options {
 }
 
 /// Runs the controllers of the scope until dropped.
-pub async fn run(client: kube::Client, clock: Arc<dyn Clock>, options: Options) {
+pub fn run(client: kube::Client, clock: Arc<dyn Clock>, options: Options) -> BoxFuture<'static, ()> {
+    // Boxed so that the future is compiled in this crate instead of in each caller.
+    Box::pin(run_controllers(client, clock, options))
+}
+
+async fn run_controllers(client: kube::Client, clock: Arc<dyn Clock>, options: Options) {
     let mut informers = Informers::new(&client);
     let mut tasks = Tasks::default();
     job::start(&mut informers, &client, &clock, &options, &mut tasks);

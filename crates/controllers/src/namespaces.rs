@@ -15,10 +15,11 @@ use k8s_openapi::api::{
     core::v1::{Namespace, Pod},
 };
 use kube::{
-    Api, Client,
+    Client,
     api::{ListParams, PostParams, PropagationPolicy},
     core::DynamicObject,
 };
+use piecework_client::Api;
 use piecework_client::{
     clock::Clock,
     informer::{Cache, Delta},

@@ -13,8 +13,9 @@ use k8s_openapi::api::{
     coordination::v1::Lease,
     core::v1::{Node, ObjectReference, Pod},
 };
-use kube::{Api, Client, Error, api::PropagationPolicy};
+use kube::{Client, Error, api::PropagationPolicy};
 use piecework_api::node_lease;
+use piecework_client::Api;
 use piecework_client::{
     clock::Clock,
     informer::{Cache, Delta},

@@ -11,7 +11,8 @@ use crate::{
 };
 use futures::{StreamExt, stream};
 use k8s_openapi::api::core::v1::{Node, Pod};
-use kube::{Api, Client};
+use kube::Client;
+use piecework_client::Api;
 use piecework_client::{
     clock::Clock,
     informer::{Cache, Delta, object_key},

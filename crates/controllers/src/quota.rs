@@ -14,7 +14,7 @@ use crate::{
 };
 use k8s_openapi::api::core::v1::ResourceQuota;
 use kube::{
-    Api, Client,
+    Client,
     api::ListParams,
     core::{ApiResource, DynamicObject},
 };
@@ -25,6 +25,7 @@ use piecework_api::{
     },
     kinds::{self, Kind},
 };
+use piecework_client::Api;
 use piecework_client::{
     clock::Clock,
     informer::{Cache, Delta, object_key},
@@ -80,7 +81,7 @@ impl Shell {
         let name = known.metadata.name.clone().unwrap_or_default();
         let quotas: Api<DynamicObject> = Api::namespaced_with(self.client.clone(), &namespace, &ApiResource::erase::<ResourceQuota>(&()));
         let Some(found) = quotas.get_opt(&name).await? else { return Ok(Again::No) };
-        let found = piecework_json::to_value(&found)?;
+        let found = piecework_codec::to_value(&found)?;
         let mut quota = found.clone();
         let mut used = Amounts::new();
         for kind in kinds::kinds().iter().filter(|kind| quota::may_count(&found, kind)) {
@@ -94,7 +95,7 @@ impl Shell {
         }
         quota["status"] = quota::status(&quota, &used);
         if quota != found {
-            let counted: DynamicObject = piecework_json::from_value(&quota)?;
+            let counted: DynamicObject = piecework_codec::from_value(&quota)?;
             let written: DynamicObject = quotas.replace_status(&name, &writes::parameters(), &counted).await?;
             // Once more when whatever began before the quota was there has ended. What is empty the server leaves out: that is no change.
             if written.metadata.resource_version != counted.metadata.resource_version {
@@ -114,7 +115,7 @@ impl Shell {
             // Only their number counts.
             _ => return Ok(vec![Value::Null; api.list_metadata(&all).await?.items.len()]),
         };
-        Ok(api.list(&which).await?.items.into_iter().map(piecework_json::to_value).collect::<Result<_, _>>()?)
+        Ok(api.list(&which).await?.items.iter().map(piecework_codec::to_value).collect::<Result<_, _>>()?)
     }
 }
 
@@ -130,7 +131,7 @@ pub(crate) fn is_raised(delta: &Delta<ResourceQuota>) -> bool {
 
 /// Whether a refused creation may succeed now.
 pub(crate) fn has_more_room(delta: &Delta<ResourceQuota>) -> bool {
-    let value = |quota: &Arc<ResourceQuota>| piecework_json::to_value(&**quota).unwrap_or(Value::Null);
+    let value = |quota: &Arc<ResourceQuota>| piecework_codec::to_value(&**quota).unwrap_or(Value::Null);
     match delta {
         Delta::Added(_) => false,
         Delta::Updated { old, new } => {

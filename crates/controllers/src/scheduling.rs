@@ -20,8 +20,9 @@ use k8s_openapi::api::{
     policy::v1::PodDisruptionBudget,
     storage::v1::StorageClass,
 };
-use kube::{Api, Client, api::PropagationPolicy};
+use kube::{Client, api::PropagationPolicy};
 use piecework_api::{pod, strategy::time};
+use piecework_client::Api;
 use piecework_client::{
     backoff::{Backoff, RetryLimits},
     clock::Clock,
@@ -416,7 +417,7 @@ mod tests {
             (shown("Unknown"), false, true),
         ];
         for (conditions, told, expected) in rows {
-            let pod: Pod = serde_json::from_value(json!({"status": {"conditions": conditions}})).unwrap();
+            let pod: Pod = piecework_codec::from_value(json!({"status": {"conditions": conditions}})).unwrap();
             let condition = unschedulable(&pod, told, "no room", Timestamp::UNIX_EPOCH);
             let time = condition.get("lastTransitionTime");
             assert_eq!(time, expected.then_some(&json!("1970-01-01T00:00:00Z")), "{pod:?} {told}");

@@ -52,7 +52,8 @@ fn with_values(keys: &str, labels: &BTreeMap<String, String>) -> Option<String> 
 mod tests {
     use super::*;
     use crate::{job::applier_tests::api_server, writes};
-    use kube::{Api, Client};
+    use kube::Client;
+    use piecework_client::Api;
     use serde_json::json;
 
     #[tokio::test]
@@ -67,7 +68,7 @@ mod tests {
             ("default", "alias", json!({"type": "ExternalName", "externalName": "x.dev", "selector": {"app": "a"}})),
             ("kube-public", "elsewhere", json!({"clusterIP": "None", "selector": {"app": "a"}})),
         ] {
-            let service = serde_json::from_value(json!({"metadata": {"name": name}, "spec": spec})).unwrap();
+            let service = piecework_codec::from_value(json!({"metadata": {"name": name}, "spec": spec})).unwrap();
             Api::<Service>::namespaced(client.clone(), namespace).create(&writes::parameters(), &service).await.unwrap();
         }
         let (mut informer, services) = Informer::new(Api::<Service>::all(client), Default::default());
@@ -83,7 +84,7 @@ mod tests {
             ("kube", json!({"app": "a"}), ""),
             ("kube-public", json!({"app": "a"}), "elsewhere"),
         ] {
-            let pod = serde_json::from_value(json!({"metadata": {"namespace": namespace, "labels": labels}})).unwrap();
+            let pod = piecework_codec::from_value(json!({"metadata": {"namespace": namespace, "labels": labels}})).unwrap();
             let found: Vec<String> = of(&services, &pod).iter().filter_map(|service| service.metadata.name.clone()).collect();
             assert_eq!(found.join(" "), expected, "{namespace} {labels}");
         }

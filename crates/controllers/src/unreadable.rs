@@ -10,13 +10,13 @@ use piecework_client::informer::{
     decoding::{self, METADATA},
     object_key,
 };
-use piecework_json::Excerpt::{self, All, AllBut, Nothing, Only};
-use serde::de::DeserializeOwned;
+use piecework_codec::Codec;
+use piecework_json::Projection::{self, All, AllBut, Nothing, Only};
 
-const OF_POD: Excerpt =
+const OF_POD: Projection =
     Only(&[("metadata", AllBut(&[("deletionTimestamp", Nothing), ("managedFields", Nothing)])), ("status", Only(&[("phase", All)]))]);
 
-pub fn whole<K: Resource<DynamicType = ()> + DeserializeOwned>(text: &str) -> serde_json::Result<K> {
+pub fn whole<K: Resource<DynamicType = ()> + Codec>(text: &str) -> serde_json::Result<K> {
     decoding::whole(text).or_else(|error| rest(text, Only(&[METADATA]), &error))
 }
 
@@ -25,7 +25,7 @@ pub fn pod(text: &str) -> serde_json::Result<Pod> {
     cached_pods::decode(text).or_else(|error| rest(text, OF_POD, &error))
 }
 
-fn rest<K: Resource<DynamicType = ()> + DeserializeOwned>(text: &str, safe: Excerpt, error: &serde_json::Error) -> serde_json::Result<K> {
+fn rest<K: Resource<DynamicType = ()> + Codec>(text: &str, safe: Projection, error: &serde_json::Error) -> serde_json::Result<K> {
     let object: K = decoding::decode(text, safe)?;
     tracing::warn!("little of {} {} can be read: {error}", K::kind(&()), object_key(object.meta()));
     Ok(object)

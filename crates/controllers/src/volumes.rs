@@ -26,8 +26,9 @@ use k8s_openapi::api::{
     },
     storage::v1::StorageClass,
 };
-use kube::{Api, Client, api::PropagationPolicy};
+use kube::{Client, api::PropagationPolicy};
 use piecework_api::pod;
+use piecework_client::Api;
 use piecework_client::{
     clock::Clock,
     informer::{Cache, Delta},

@@ -8,17 +8,18 @@ use futures::{StreamExt, stream};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
 use kube::{
-    Api, Error, Resource,
+    Error, Resource,
     api::{DeleteParams, PostParams, Preconditions, PropagationPolicy},
 };
 use piecework_api::{pod::has_ended, strategy::time};
+use piecework_client::Api;
 use piecework_client::{
     metadata_only::{self, Written},
     patch::{Patch, is_conflict, patch_status},
     path::find,
 };
+use piecework_codec::Codec;
 use piecework_reconcile::ownership::ObjectRef;
-use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use std::fmt::Debug;
 
@@ -41,7 +42,7 @@ pub enum Done {
 /// was gone.
 pub async fn remove_finalizer<K>(api: &Api<K>, object: &ObjectRef, finalizer: &str, unchanged: bool) -> Result<Option<Written>, Error>
 where
-    K: Resource + DeserializeOwned + Clone + Debug,
+    K: Resource + Codec + Clone + Debug,
 {
     let mut metadata = piecework_json::json!({"uid": object.uid, "$deleteFromPrimitiveList/finalizers": [finalizer]});
     if unchanged {
@@ -56,7 +57,7 @@ where
 /// Removes owner references by UID, if the object is still as the decision saw it.
 pub async fn drop_owners<K>(api: &Api<K>, object: &ObjectRef, owner_uids: &[String], finalizers: &[&str]) -> Result<Done, Error>
 where
-    K: Resource + DeserializeOwned + Clone + Debug,
+    K: Resource + Codec + Clone + Debug,
 {
     let references: Vec<Value> = owner_uids.iter().map(|uid| json!({"$patch": "delete", "uid": uid})).collect();
     let mut metadata = json!({"uid": object.uid, "resourceVersion": object.resource_version, "ownerReferences": references});
@@ -105,7 +106,7 @@ pub async fn disrupt(api: &Api<Pod>, pod: &ObjectRef, target: Value) -> Result<b
 /// DELETE of exactly that object, with its own grace period.
 pub async fn delete<K>(api: &Api<K>, object: &ObjectRef, propagation: PropagationPolicy) -> Result<Done, Error>
 where
-    K: Resource + DeserializeOwned + Clone + Debug,
+    K: Resource + Codec + Clone + Debug,
 {
     delete_if(api, object, DeleteParams { propagation_policy: Some(propagation), ..DeleteParams::default() }, false).await
 }
@@ -119,14 +120,14 @@ pub async fn delete_at_once(api: &Api<Pod>, pod: &ObjectRef) -> Result<Done, Err
 /// meantime (orphaned, or adopted by another owner) must live.
 pub async fn delete_as_seen<K>(api: &Api<K>, object: &ObjectRef, propagation: PropagationPolicy) -> Result<Done, Error>
 where
-    K: Resource + DeserializeOwned + Clone + Debug,
+    K: Resource + Codec + Clone + Debug,
 {
     delete_if(api, object, DeleteParams { propagation_policy: Some(propagation), ..DeleteParams::default() }, true).await
 }
 
 async fn delete_if<K>(api: &Api<K>, object: &ObjectRef, parameters: DeleteParams, versioned: bool) -> Result<Done, Error>
 where
-    K: Resource + DeserializeOwned + Clone + Debug,
+    K: Resource + Codec + Clone + Debug,
 {
     let preconditions =
         Preconditions { uid: Some(object.uid.clone()), resource_version: versioned.then(|| object.resource_version.clone()) };
@@ -171,7 +172,7 @@ pub fn namespace_terminating(error: &Error) -> bool {
 /// What a refused write means. `versioned`: a conflict is the caller's, for whom the object is not as the decision saw it any more.
 async fn finish<K>(api: &Api<K>, object: &ObjectRef, error: Error, versioned: bool) -> Result<Done, Error>
 where
-    K: Resource + DeserializeOwned + Clone + Debug,
+    K: Resource + Codec + Clone + Debug,
 {
     if versioned && is_conflict(&error) {
         return Err(error);
@@ -199,7 +200,7 @@ mod tests {
         let api: Api<Pod> = Api::default_namespaced(client);
         for (name, phase, expected) in [("runs", "Running", true), ("failed", "Failed", false)] {
             let pod = json!({"metadata": {"name": name}, "spec": {"containers": [{"name": "c", "image": "i"}]}});
-            let seen = api.create(&parameters(), &serde_json::from_value(pod).unwrap()).await.unwrap();
+            let seen = api.create(&parameters(), &piecework_codec::from_value(pod).unwrap()).await.unwrap();
             patch_status::<Pod>(&api, name, "agent", &Patch::Merge(json!({"status": {"phase": phase}}))).await.unwrap();
             let target = disruption_target(None, "DeletionByTaintManager", "why", Timestamp::UNIX_EPOCH);
             let leaves = disrupt(&api, &ObjectRef::of(&seen.metadata), target).await.unwrap();

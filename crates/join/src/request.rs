@@ -11,9 +11,10 @@ use k8s_openapi::{
     apimachinery::pkg::apis::meta::v1::ObjectMeta,
 };
 use kube::{
-    Api, Client,
+    Client,
     api::{PostParams, WatchEvent, WatchParams},
 };
+use piecework_client::Api;
 use piecework_api::certificates::{NODE_CLIENT, NODE_SERVING, NODE_USER_PREFIX, NODES};
 use rcgen::{CertificateParams, DistinguishedName, DnType, KeyPair, PKCS_ECDSA_P256_SHA256};
 

@@ -16,9 +16,9 @@ use k8s_openapi::api::{
     core::v1::{Node, Secret},
 };
 use kube::{
-    Api,
     api::{DeleteParams, ListParams, PostParams},
 };
+use piecework_client::Api;
 use piecework_api::{bootstrap_token, certificates::Request};
 use piecework_apiserver::{ApiServer, Identity, pki::Pki};
 use piecework_client::clock::SystemClock;
@@ -96,7 +96,7 @@ impl Cluster {
     async fn make_token(&self) {
         let secret = bootstrap_token::secret(&Token::parse(TOKEN).unwrap(), None, &[], "");
         let secrets: Api<Secret> = Api::namespaced(self.admin.clone(), "kube-system");
-        secrets.create(&PostParams::default(), &serde_json::from_value((&secret).into()).unwrap()).await.unwrap();
+        secrets.create(&PostParams::default(), &piecework_codec::from_value(&secret).unwrap()).await.unwrap();
     }
 
     fn options(&self, token: Option<&str>) -> Options {
@@ -131,7 +131,7 @@ async fn who(client: &Client) -> String {
 }
 
 fn node(name: &str) -> Node {
-    serde_json::from_value(json!({"metadata": {"name": name}})).unwrap()
+    piecework_codec::from_value(json!({"metadata": {"name": name}})).unwrap()
 }
 
 #[tokio::test]

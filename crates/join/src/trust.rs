@@ -6,7 +6,7 @@
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use k8s_openapi::api::core::v1::ConfigMap;
-use kube::Api;
+use piecework_client::Api;
 use pem::{EncodeConfig, LineEnding, Pem};
 use piecework_api::bootstrap_token::{CLUSTER_INFO, CLUSTER_INFO_NAMESPACE, KUBECONFIG, SIGNATURE_PREFIX, Token};
 use piecework_client::any_certificate;

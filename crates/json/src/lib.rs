@@ -1,35 +1,41 @@
-//! JSON values whose copies share what neither has changed (ADR 0026): the form that objects have inside the API server.
+//! Copy-on-write JSON values, the API server's in-memory form of objects (ADR 0026).
 //!
-//! In: JSON text, literals (`json!`), Rust values. Out: the same, with the names that `serde_json::Value` has for it.
-//! Never: a change of one copy that another one shows; another text or value than `serde_json` has (ADR 0033);
-//! knowledge of Kubernetes.
+//! Cloning an object increments a reference count, and changing a field copies only the maps on the
+//! path to it. All parsing and printing is done by `serde_json`.
 //!
-//! To copy an object costs a counter, to change a field of the copy costs the maps on the way to it, and parts that two values share are
-//! equal without a look.
+//! - [`Value`], [`Map`] and [`json!`] mirror their `serde_json` counterparts.
+//! - [`from_slice`], [`from_value`] and [`to_value`] convert from text and Rust types.
+//! - [`Projection`] and [`fields_of`] extract parts of a document without building the rest.
+//!
+//! ```
+//! use piecework_json::json;
+//!
+//! let original = json!({"spec": {"parallelism": 2}, "status": {"active": 0}});
+//! let mut copy = original.clone();
+//! copy["status"]["active"] = json!(2);
+//! assert_eq!(original["status"], json!({"active": 0}));
+//! assert_eq!(original["spec"], copy["spec"]);
+//! ```
 
-mod brackets;
 mod comparison;
 mod conversion;
-mod excerpt;
+mod de;
 mod field_list;
-mod literal;
+mod macros;
 mod map;
+mod projection;
+mod ser;
 #[cfg(test)]
-mod properties;
-mod reading;
-mod scanner;
-mod serialization;
+mod tests;
 mod value;
-mod writing;
 
 pub use conversion::ToValue;
-pub use excerpt::{Excerpt, fields_of};
+pub use de::{from_slice, from_slice_strict, from_value};
 pub use map::Map;
-pub use reading::{from_slice, from_usual};
+pub use projection::{Projection, fields_of};
+pub use ser::{to_value, write_object};
 pub use serde_json::Number;
-pub use serialization::{from_value, to_value};
 pub use value::{Step, Value};
-pub use writing::write_object;
 
 /// A name or a string. Up to 23 bytes take no allocation; longer ones are shared by their copies.
 pub type Text = smol_str::SmolStr;

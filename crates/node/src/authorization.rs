@@ -11,7 +11,7 @@ use axum::http::{Method, StatusCode};
 use axum::middleware::Next;
 use axum::response::Response;
 use k8s_openapi::api::authorization::v1::{ResourceAttributes, SubjectAccessReview, SubjectAccessReviewSpec};
-use kube::Api;
+use piecework_client::Api;
 use kube::api::PostParams;
 use piecework_client::complaint::plain;
 use rustls::pki_types::CertificateDer;

@@ -5,11 +5,11 @@
 
 use k8s_openapi::api::core::v1::Pod;
 use piecework_client::informer::decoding;
-use piecework_json::Excerpt::{self, AllBut, Nothing};
+use piecework_json::Projection::{self, AllBut, Nothing};
 
 use crate::pod::spec::has_ended;
 
-const OF_ENDED: Excerpt = AllBut(&[
+const OF_ENDED: Projection = AllBut(&[
     (
         "metadata",
         AllBut(&[

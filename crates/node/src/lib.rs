@@ -26,7 +26,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use k8s_openapi::api::core::v1::{Node, Pod};
-use kube::Api;
+use piecework_client::Api;
 use kube::api::ListParams;
 use piecework_client::clock::Clock;
 use piecework_client::informer::Informer;
@@ -105,6 +105,30 @@ pub async fn run(
     client: kube::Client,
     runtime: Arc<dyn Runtime>,
     images: impl Into<Images>,
+    clock: Arc<dyn Clock>,
+    shutdown: watch::Receiver<bool>,
+) -> Result<(), Error> {
+    run_boxed(options, client, runtime, images.into(), clock, shutdown).await
+}
+
+/// Boxed so that the future is compiled in this crate instead of in each caller.
+#[inline(never)]
+fn run_boxed(
+    options: Options,
+    client: kube::Client,
+    runtime: Arc<dyn Runtime>,
+    images: Images,
+    clock: Arc<dyn Clock>,
+    shutdown: watch::Receiver<bool>,
+) -> futures::future::BoxFuture<'static, Result<(), Error>> {
+    Box::pin(run_agent(options, client, runtime, images, clock, shutdown))
+}
+
+async fn run_agent(
+    options: Options,
+    client: kube::Client,
+    runtime: Arc<dyn Runtime>,
+    images: Images,
     clock: Arc<dyn Clock>,
     mut shutdown: watch::Receiver<bool>,
 ) -> Result<(), Error> {

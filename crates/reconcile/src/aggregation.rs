@@ -12,10 +12,10 @@ use piecework_json::Value;
 /// None: nothing to write.
 pub fn changed_rules(role: &ClusterRole, all: &[Arc<ClusterRole>]) -> Option<Vec<PolicyRule>> {
     role.aggregation_rule.as_ref()?;
-    let value = |role: &ClusterRole| piecework_json::to_value(role).ok();
+    let value = |role: &ClusterRole| piecework_codec::to_value(role).ok();
     let others: Vec<Value> = all.iter().map(Arc::as_ref).filter_map(value).collect();
     let rules = aggregated_rules(&value(role)?, &others.iter().collect::<Vec<_>>())?;
-    let rules: Vec<PolicyRule> = rules.into_iter().filter_map(|rule| piecework_json::from_value(&rule).ok()).collect();
+    let rules: Vec<PolicyRule> = rules.into_iter().filter_map(|rule| piecework_codec::from_value(&rule).ok()).collect();
     (rules != role.rules.clone().unwrap_or_default()).then_some(rules)
 }
 
@@ -27,7 +27,7 @@ mod tests {
 
     #[test]
     fn only_changes_are_written() {
-        let role = |value: Value| Arc::new(piecework_json::from_value::<ClusterRole>(&value).unwrap());
+        let role = |value: Value| Arc::new(piecework_codec::from_value::<ClusterRole>(&value).unwrap());
         let rule = json!({"verbs": ["get"], "apiGroups": [""], "resources": ["pods"]});
         let part = role(json!({"metadata": {"name": "part", "labels": {"to": "sum"}}, "rules": [rule]}));
         let sum = |rules: Value| {

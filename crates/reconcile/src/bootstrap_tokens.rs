@@ -27,7 +27,7 @@ pub fn reconcile(secrets: &[Arc<Secret>], info: Option<&ConfigMap>, now: Timesta
     let data = info.and_then(|info| info.data.as_ref());
     let kubeconfig = data.and_then(|data| data.get(KUBECONFIG));
     for secret in secrets.iter().filter(|secret| secret.metadata.deletion_timestamp.is_none()) {
-        let Some(token) = piecework_json::to_value(&**secret).ok().and_then(|secret| BootstrapToken::of_secret(&secret).ok()) else {
+        let Some(token) = piecework_codec::to_value(&**secret).ok().and_then(|secret| BootstrapToken::of_secret(&secret).ok()) else {
             continue;
         };
         if token.expired(now) {
@@ -62,7 +62,7 @@ mod tests {
     fn secret(id: &str, expires: Option<&str>) -> Arc<Secret> {
         let token = Token::parse(&format!("{id}.0123456789abcdef")).unwrap();
         let made = bootstrap_token::secret(&token, expires.map(|time| time.parse().unwrap()), &[], "");
-        let mut secret: Secret = piecework_json::from_value(&made).unwrap();
+        let mut secret: Secret = piecework_codec::from_value(&made).unwrap();
         let data = secret.string_data.take().unwrap();
         secret.data = Some(data.into_iter().map(|(name, value)| (name, ByteString(value.into_bytes()))).collect());
         Arc::new(secret)

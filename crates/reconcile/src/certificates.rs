@@ -191,14 +191,14 @@ mod tests {
             object["spec"][field] = value.clone();
         }
         object["status"] = more["status"].clone();
-        let mut request: CertificateSigningRequest = serde_json::from_value(object).unwrap();
+        let mut request: CertificateSigningRequest = piecework_codec::from_value(object).unwrap();
         request.spec.request.0 = SERVING.as_bytes().to_vec();
         request
     }
 
     fn node(name: &str, addresses: &[&str]) -> Arc<Node> {
         let addresses: Vec<Value> = addresses.iter().map(|address| json!({"type": "InternalIP", "address": address})).collect();
-        Arc::new(serde_json::from_value(json!({"metadata": {"name": name}, "status": {"addresses": addresses}})).unwrap())
+        Arc::new(piecework_codec::from_value(json!({"metadata": {"name": name}, "status": {"addresses": addresses}})).unwrap())
     }
 
     /// Of a request for one name or address.

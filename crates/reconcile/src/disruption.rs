@@ -184,11 +184,11 @@ mod tests {
         if deleting {
             pod["metadata"]["deletionTimestamp"] = json!("2026-01-01T00:00:00Z");
         }
-        Arc::new(serde_json::from_value(pod).unwrap())
+        Arc::new(piecework_codec::from_value(pod).unwrap())
     }
 
     fn budget(spec: Value, status: Value) -> PodDisruptionBudget {
-        serde_json::from_value(json!({"metadata": {"name": "b", "generation": 3}, "spec": spec, "status": status})).unwrap()
+        piecework_codec::from_value(json!({"metadata": {"name": "b", "generation": 3}, "spec": spec, "status": status})).unwrap()
     }
 
     fn at(second: i64) -> Timestamp {

@@ -5,7 +5,7 @@ use super::*;
 use serde_json::{Value, json};
 
 fn service(spec: Value) -> Service {
-    serde_json::from_value(json!({"metadata": {"name": "web", "namespace": "n", "uid": "S", "labels": {"a": "b"}}, "spec": spec})).unwrap()
+    piecework_codec::from_value(json!({"metadata": {"name": "web", "namespace": "n", "uid": "S", "labels": {"a": "b"}}, "spec": spec})).unwrap()
 }
 
 fn http(extra: Value) -> Service {
@@ -23,7 +23,7 @@ fn pod(name: &str, ip: &str, ready: bool, port: i32, changes: Value) -> Arc<Pod>
         let (parent, field) = pointer.rsplit_once('/').unwrap();
         pod.pointer_mut(parent).unwrap()[field] = value.clone();
     }
-    Arc::new(serde_json::from_value(pod).unwrap())
+    Arc::new(piecework_codec::from_value(pod).unwrap())
 }
 
 /// `IP ready|serving|terminating` of all endpoints, with the port of their slice.
@@ -144,7 +144,7 @@ fn endpoints_that_somebody_wrote_are_mirrored() {
     let database = service(json!({"clusterIP": "10.96.3.4", "ports": [{"port": 80}]}));
     let written = |labels: Value| -> Endpoints {
         let subset = json!({"addresses": [{"ip": "192.0.2.1"}, {"ip": "fd00::1"}], "notReadyAddresses": [{"ip": "192.0.2.2"}], "ports": [{"port": 5432}]});
-        serde_json::from_value(json!({"metadata": {"name": "web", "labels": labels}, "subsets": [subset]})).unwrap()
+        piecework_codec::from_value(json!({"metadata": {"name": "web", "labels": labels}, "subsets": [subset]})).unwrap()
     };
     let plan = mirror(&database, &[], Some(&written(json!({}))));
     assert_eq!(brief(&plan.create), ["192.0.2.1:5432 R", "192.0.2.2:5432 "]);

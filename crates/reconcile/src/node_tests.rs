@@ -15,7 +15,7 @@ fn node(name: &str, ready: &str, taints: Value) -> Arc<Node> {
     let status =
         if ready.is_empty() { json!({}) } else { json!({"conditions": [condition("Ready", ready), condition("MemoryPressure", "False")]}) };
     Arc::new(
-        serde_json::from_value(json!({"metadata": {"name": name, "uid": name}, "spec": {"taints": taints}, "status": status})).unwrap(),
+        piecework_codec::from_value(json!({"metadata": {"name": name, "uid": name}, "spec": {"taints": taints}, "status": status})).unwrap(),
     )
 }
 
@@ -24,7 +24,7 @@ fn seen(node: Arc<Node>, silent: i64, pods: Vec<Arc<Pod>>) -> Seen {
 }
 
 fn pod(phase: &str, tolerations: Value) -> Arc<Pod> {
-    Arc::new(serde_json::from_value(json!({"metadata": {"name": "p", "uid": "p"}, "spec": {"containers": [], "tolerations": tolerations}, "status": {"phase": phase}})).unwrap())
+    Arc::new(piecework_codec::from_value(json!({"metadata": {"name": "p", "uid": "p"}, "spec": {"containers": [], "tolerations": tolerations}, "status": {"phase": phase}})).unwrap())
 }
 
 /// A second node that is well, so that the first is not an outage.
@@ -286,7 +286,7 @@ fn pressures_keep_further_pods_away() {
         let condition = |type_: &str, status: &str| json!({"type": type_, "status": status});
         let conditions = json!([condition("Ready", "True"), condition("MemoryPressure", memory), condition("DiskPressure", disk)]);
         let node = json!({"metadata": {"name": "n", "uid": "n"}, "spec": {"taints": taints}, "status": {"conditions": conditions}});
-        texts(&reconcile(&[seen(Arc::new(serde_json::from_value(node).unwrap()), 0, vec![]), other()], SILENCE, None, at(0)))
+        texts(&reconcile(&[seen(Arc::new(piecework_codec::from_value(node).unwrap()), 0, vec![]), other()], SILENCE, None, at(0)))
     };
     let memory = || taint("memory-pressure", "NoSchedule", 0);
     let cases = [

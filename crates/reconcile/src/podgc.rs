@@ -197,7 +197,7 @@ mod tests {
         let node = |name: &str, ready: &str, key: &str| -> Node {
             let ready = serde_json::json!({"type": "Ready", "status": ready});
             let taints = serde_json::json!([{"key": key, "effect": "NoExecute", "value": "nodeshutdown"}]);
-            serde_json::from_value(
+            piecework_codec::from_value(
                 serde_json::json!({"metadata": {"name": name}, "spec": {"taints": taints}, "status": {"conditions": [ready]}}),
             )
             .unwrap()

@@ -15,11 +15,11 @@ fn world(claim: Value) -> Claims {
     let volume = json!({"metadata": {"name": "v"}, "spec": {"nodeAffinity": affinity}});
     let class = |name: &str, provisioner: &str| {
         let class = json!({"metadata": {"name": name}, "provisioner": provisioner, "volumeBindingMode": "WaitForFirstConsumer"});
-        Arc::new(serde_json::from_value(class).unwrap())
+        Arc::new(piecework_codec::from_value(class).unwrap())
     };
     Claims::new(
-        vec![Arc::new(serde_json::from_value(object).unwrap())],
-        vec![Arc::new(serde_json::from_value(volume).unwrap())],
+        vec![Arc::new(piecework_codec::from_value(object).unwrap())],
+        vec![Arc::new(piecework_codec::from_value(volume).unwrap())],
         &[class("late", "p"), class("manual", NO_PROVISIONER)],
         None,
     )
@@ -28,7 +28,7 @@ fn world(claim: Value) -> Claims {
 fn pod(name: &str, claim: &str, node: Value) -> Arc<Pod> {
     let volumes = json!([{"name": "v", "persistentVolumeClaim": {"claimName": claim}}]);
     let value = json!({"metadata": {"name": name, "namespace": "n"}, "spec": {"containers": [], "nodeName": node, "volumes": volumes}});
-    Arc::new(serde_json::from_value(value).unwrap())
+    Arc::new(piecework_codec::from_value(value).unwrap())
 }
 
 #[test]
@@ -36,7 +36,7 @@ fn pods_wait_for_their_storage() {
     let status = json!({"conditions": [{"type": "Ready", "status": "True"}], "allocatable": {"pods": "9"}});
     let node = json!({"metadata": {"name": "a", "labels": {"disk": "yes"}}, "status": status});
     let bare = json!({"metadata": {"name": "b"}, "status": status});
-    let both = [Arc::new(serde_json::from_value(node).unwrap()), Arc::new(serde_json::from_value(bare).unwrap())];
+    let both = [Arc::new(piecework_codec::from_value(node).unwrap()), Arc::new(piecework_codec::from_value(bare).unwrap())];
     let (node, bare) = (&both[..1], &both[1..]);
     let pending = json!({"phase": "Pending"});
     let only = json!({"accessModes": ["ReadWriteOncePod"], "volumeName": "v"});
@@ -101,11 +101,11 @@ fn pods_wait_for_their_storage() {
 #[test]
 fn a_pod_keeps_its_room_while_its_volume_is_made() {
     let status = json!({"conditions": [{"type": "Ready", "status": "True"}], "allocatable": {"pods": "1"}});
-    let node = Arc::new(serde_json::from_value(json!({"metadata": {"name": "a"}, "status": status})).unwrap());
+    let node = Arc::new(piecework_codec::from_value(json!({"metadata": {"name": "a"}, "status": status})).unwrap());
     let metadata = json!({"name": "c", "namespace": "n", "annotations": {SELECTED_NODE: "a"}});
     let claims = world(json!({"metadata": metadata, "status": {"phase": "Pending"}, "spec": {"storageClassName": "late"}}));
     let behind =
-        Arc::new(serde_json::from_value(json!({"metadata": {"name": "z", "namespace": "n"}, "spec": {"containers": []}})).unwrap());
+        Arc::new(piecework_codec::from_value(json!({"metadata": {"name": "z", "namespace": "n"}, "spec": {"containers": []}})).unwrap());
     let pending = [behind, pod("p", "c", Value::Null), pod("q", "c", Value::Null)];
     let decisions = schedule(&[node], &[], &pending, &[], &claims, &[]);
     // Only as far as there is room.
@@ -119,21 +119,21 @@ fn the_node_of_a_pod_has_a_volume_for_it() {
     let class = json!({"metadata": {"name": "disks"}, "provisioner": NO_PROVISIONER, "volumeBindingMode": "WaitForFirstConsumer"});
     let claim = |name: &str| {
         let spec = json!({"storageClassName": "disks", "resources": {"requests": {"storage": "1Gi"}}});
-        Arc::new(serde_json::from_value(json!({"metadata": {"name": name, "namespace": "n"}, "spec": spec})).unwrap())
+        Arc::new(piecework_codec::from_value(json!({"metadata": {"name": name, "namespace": "n"}, "spec": spec})).unwrap())
     };
     let volume = |node: &str, size: &str| {
         let here = json!([{"matchExpressions": [{"key": "name", "operator": "In", "values": [node]}]}]);
         let spec =
             json!({"storageClassName": "disks", "capacity": {"storage": size}, "nodeAffinity": {"required": {"nodeSelectorTerms": here}}});
         Arc::new(
-            serde_json::from_value(json!({"metadata": {"name": format!("on-{node}")}, "spec": spec, "status": {"phase": "Available"}}))
+            piecework_codec::from_value(json!({"metadata": {"name": format!("on-{node}")}, "spec": spec, "status": {"phase": "Available"}}))
                 .unwrap(),
         )
     };
     let node = |name: &str| {
         let status = json!({"conditions": [{"type": "Ready", "status": "True"}], "allocatable": {"pods": "9"}});
         let node = json!({"metadata": {"name": name, "labels": {"name": name}}, "status": status});
-        Arc::new(serde_json::from_value(node).unwrap())
+        Arc::new(piecework_codec::from_value(node).unwrap())
     };
     const NONE: &str = "node(s) didn't find available persistent volumes to bind";
     const ELSEWHERE: &str = "node(s) didn't match Pod's node affinity/selector";
@@ -148,13 +148,13 @@ fn the_node_of_a_pod_has_a_volume_for_it() {
         let storage = Claims::new(
             vec![claim("c"), claim("d")],
             vec![volume("a", "1Gi"), volume("b", size)],
-            &[Arc::new(serde_json::from_value(class.clone()).unwrap())],
+            &[Arc::new(piecework_codec::from_value(class.clone()).unwrap())],
             None,
         );
         let volumes: Vec<Value> =
             names.split(' ').map(|name| json!({"name": name, "persistentVolumeClaim": {"claimName": name}})).collect();
         let spec = json!({"containers": [], "volumes": volumes, "nodeSelector": selector});
-        let pod = Arc::new(serde_json::from_value(json!({"metadata": {"name": "p", "namespace": "n"}, "spec": spec})).unwrap());
+        let pod = Arc::new(piecework_codec::from_value(json!({"metadata": {"name": "p", "namespace": "n"}, "spec": spec})).unwrap());
         let got = match schedule(&[node("a"), node("b")], &[], &[pod], &[], &storage, &[]).remove(0) {
             Decision::Select { node, claims, .. } => {
                 let names: Vec<String> = claims.iter().filter_map(|(claim, _)| claim.metadata.name.clone()).collect();
@@ -171,7 +171,7 @@ fn the_node_of_a_pod_has_a_volume_for_it() {
 fn nodes(names: &[&str]) -> Vec<Arc<Node>> {
     let node = |name: &&str| {
         let status = json!({"conditions": [{"type": "Ready", "status": "True"}], "allocatable": {"pods": "9"}});
-        Arc::new(serde_json::from_value(json!({"metadata": {"name": name, "labels": {"name": name}}, "status": status})).unwrap())
+        Arc::new(piecework_codec::from_value(json!({"metadata": {"name": name, "labels": {"name": name}}, "status": status})).unwrap())
     };
     names.iter().map(node).collect()
 }
@@ -179,20 +179,20 @@ fn nodes(names: &[&str]) -> Vec<Arc<Node>> {
 fn claim(name: &str, spec: Value, more: Value) -> Arc<PersistentVolumeClaim> {
     let mut object = json!({"metadata": {"name": name, "namespace": "n", "uid": name}, "spec": spec, "status": {"phase": "Pending"}});
     object["metadata"].as_object_mut().unwrap().extend(more.as_object().cloned().unwrap_or_default());
-    Arc::new(serde_json::from_value(object).unwrap())
+    Arc::new(piecework_codec::from_value(object).unwrap())
 }
 
 fn volume(name: &str, size: &str, modes: &[&str], node: &str) -> Arc<PersistentVolume> {
     let here = json!([{"matchExpressions": [{"key": "name", "operator": "In", "values": [node]}]}]);
     let spec = json!({"storageClassName": "disks", "capacity": {"storage": size}, "accessModes": modes,
         "nodeAffinity": {"required": {"nodeSelectorTerms": here}}});
-    Arc::new(serde_json::from_value(json!({"metadata": {"name": name}, "spec": spec, "status": {"phase": "Available"}})).unwrap())
+    Arc::new(piecework_codec::from_value(json!({"metadata": {"name": name}, "spec": spec, "status": {"phase": "Available"}})).unwrap())
 }
 
 fn classes() -> Vec<Arc<StorageClass>> {
     let class = |(name, provisioner): (&str, &str)| {
         let class = json!({"metadata": {"name": name}, "provisioner": provisioner, "volumeBindingMode": "WaitForFirstConsumer"});
-        Arc::new(serde_json::from_value::<StorageClass>(class).unwrap())
+        Arc::new(piecework_codec::from_value::<StorageClass>(class).unwrap())
     };
     [("disks", NO_PROVISIONER), ("local", PROVISIONER), ("cloud", "example.com/disk")].map(class).into()
 }
@@ -202,7 +202,7 @@ fn user(name: &str, claims: &[&str], more: Value) -> Arc<Pod> {
     let volumes: Vec<Value> = claims.iter().map(|claim| json!({"name": claim, "persistentVolumeClaim": {"claimName": claim}})).collect();
     let mut spec = json!({"containers": [], "volumes": volumes});
     spec.as_object_mut().unwrap().extend(more.as_object().cloned().unwrap_or_default());
-    Arc::new(serde_json::from_value(json!({"metadata": {"name": name, "namespace": "n"}, "spec": spec})).unwrap())
+    Arc::new(piecework_codec::from_value(json!({"metadata": {"name": name, "namespace": "n"}, "spec": spec})).unwrap())
 }
 
 /// `pod on node: claim=volume …`, `+` for one that is to be made; or why not.

@@ -117,7 +117,7 @@ mod tests {
         let mut value = state.clone();
         value["metadata"] = json!({"uid": uid.to_string()});
         value["spec"]["containers"] = json!([{"name": "c", "resources": {"requests": {"cpu": cpu.to_string()}}}]);
-        Arc::new(serde_json::from_value(value).unwrap())
+        Arc::new(piecework_codec::from_value(value).unwrap())
     }
 
     #[test]
@@ -153,7 +153,7 @@ mod tests {
             (&placed, "/status", json!({"phase": "Running"}), false),
         ];
         for (before, path, value, expected) in rows {
-            let typed = |pod: &Value| Arc::new(serde_json::from_value(pod.clone()).unwrap());
+            let typed = |pod: &Value| Arc::new(piecework_codec::from_value(pod.clone()).unwrap());
             let mut pods = Pods::default();
             pods.update(&typed(before));
             let mut after = before.clone();

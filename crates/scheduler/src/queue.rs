@@ -58,8 +58,10 @@ impl Signature {
                 (&toleration.key, &toleration.operator, &toleration.value, &toleration.effect).hash(&mut hasher);
             }
             if spec.affinity.is_some() || spec.topology_spread_constraints.is_some() {
-                let rules = (&pod.metadata.namespace, &spec.affinity, &spec.topology_spread_constraints);
-                serde_json::to_vec(&rules).ok().hash(&mut hasher);
+                use piecework_codec::Codec;
+                let affinity = spec.affinity.as_ref().map(|affinity| affinity.to_json().ok());
+                let spread = spec.topology_spread_constraints.iter().flatten().map(|constraint| constraint.to_json().ok());
+                (&pod.metadata.namespace, affinity, Vec::from_iter(spread)).hash(&mut hasher);
             }
         }
         Signature(hasher.finish())

@@ -11,14 +11,14 @@ pub(crate) fn node(name: &str, cpu: &str, memory: &str, pods: u32, more: Value) 
     let mut value = json!({"metadata": {"name": name, "labels": {"kubernetes.io/hostname": name}}, "spec": {},
         "status": {"conditions": [{"type": "Ready", "status": "True"}], "allocatable": {"cpu": cpu, "memory": memory, "pods": pods.to_string()}}});
     merge(&mut value, more);
-    Arc::new(serde_json::from_value(value).unwrap())
+    Arc::new(piecework_codec::from_value(value).unwrap())
 }
 
 pub(crate) fn pod(name: &str, cpu: &str, memory: &str, more: Value) -> Arc<Pod> {
     let mut value = json!({"metadata": {"name": name, "namespace": "default"},
         "spec": {"containers": [{"name": "c", "resources": {"requests": {"cpu": cpu, "memory": memory}}}]}});
     merge(&mut value, more);
-    Arc::new(serde_json::from_value(value).unwrap())
+    Arc::new(piecework_codec::from_value(value).unwrap())
 }
 
 fn merge(into: &mut Value, more: Value) {
@@ -217,7 +217,7 @@ fn pods_near_and_away_from_each_other() {
         term
     };
     let namespaces = [("a", "y"), ("default", "x"), ("z", "y")]
-        .map(|(name, team)| Arc::new(serde_json::from_value(json!({"metadata": {"name": name, "labels": {"team": team}}})).unwrap()));
+        .map(|(name, team)| Arc::new(piecework_codec::from_value(json!({"metadata": {"name": name, "labels": {"team": team}}})).unwrap()));
     let db = || vec![labelled("db", "db", json!("b1"), Value::Null)];
     let hermit = || vec![labelled("hermit", "hermit", json!("a1"), with("podAntiAffinity", term("web", "zone")))];
     const NEAR: &str = "0/3 nodes are available: 3 node(s) didn't match pod affinity rules.";
@@ -535,7 +535,7 @@ fn budgets_are_kept_if_they_can_be() {
         let budget = |namespace: &str| {
             let spec = json!({"selector": {"matchLabels": {"app": "db"}}});
             Arc::new(
-                serde_json::from_value(json!({"metadata": {"name": "db", "namespace": namespace}, "spec": spec, "status": status}))
+                piecework_codec::from_value(json!({"metadata": {"name": "db", "namespace": namespace}, "spec": spec, "status": status}))
                     .unwrap(),
             )
         };

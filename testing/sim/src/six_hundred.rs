@@ -8,10 +8,11 @@ use std::sync::Arc;
 
 use k8s_openapi::api::{batch::v1::Job, core::v1::Pod};
 use kube::{
-    Api,
     api::{ListParams, PostParams},
 };
+use piecework_client::Api;
 use piecework_client::patch::{Patch, patch_status};
+use piecework_codec::Codec;
 use piecework_store::Store;
 use serde_json::json;
 
@@ -41,11 +42,11 @@ fn six_hundred_ends_are_counted_in_parts() {
         let container = json!({"name": "c", "image": crate::fixture::IMAGE});
         let job = json!({"metadata": {"name": "many"}, "spec": {"completions": 600, "parallelism": 600,
             "template": {"spec": {"restartPolicy": "Never", "containers": [container]}}}});
-        jobs.create(&PostParams::default(), &serde_json::from_value(job).unwrap()).await.unwrap();
+        jobs.create(&PostParams::default(), &piecework_codec::from_value(job).unwrap()).await.unwrap();
         let mut stored = async || {
             let batch = changes.recv().await.unwrap().unwrap();
             let versions = batch.iter().filter_map(|change| change.entry.as_ref());
-            versions.map(|entry| serde_json::from_slice::<Job>(&entry.value).unwrap().status.unwrap_or_default()).collect::<Vec<_>>()
+            versions.map(|entry| Job::from_json(str::from_utf8(&entry.value).unwrap()).unwrap().status.unwrap_or_default()).collect::<Vec<_>>()
         };
         while !stored().await.iter().any(|status| status.active == Some(600)) {}
 

@@ -50,7 +50,7 @@ pub struct Decoded {
 /// JSON text to a value plus the paths of duplicate keys (`duplicate field "spec.x"` is reported by `object`). 400 when it is not JSON.
 /// Depth is bounded.
 pub fn parse_json(bytes: &[u8]) -> Result<(Value, Vec<String>), Status> {
-    if let Some(value) = piecework_json::from_usual(bytes) {
+    if let Some(value) = piecework_json::from_slice_strict(bytes) {
         return Ok((value, Vec::new()));
     }
     let parsed = duplicates::parse(bytes).or_else(|error| match not_unicode::replaced(bytes) {

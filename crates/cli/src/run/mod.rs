@@ -40,7 +40,17 @@ pub struct Request {
 
 /// Runs the manifest to its end. `interrupts`: when the user wants to stop, and when he wants it at once.
 pub async fn run(client: kube::Client, request: Request, interrupts: impl Stream<Item = ()>) -> u8 {
-    run_in(&Context::new(client), request, interrupts).await
+    run_boxed(client, request, Box::pin(interrupts)).await
+}
+
+/// Boxed so that the future is compiled in this crate instead of in each caller.
+#[inline(never)]
+fn run_boxed(
+    client: kube::Client,
+    request: Request,
+    interrupts: futures::stream::LocalBoxStream<'_, ()>,
+) -> futures::future::LocalBoxFuture<'_, u8> {
+    Box::pin(async move { run_in(&Context::new(client), request, interrupts).await })
 }
 
 /// Like `run` with given streams.

@@ -10,14 +10,14 @@ use std::pin::Pin;
 
 use futures::{AsyncBufRead, AsyncBufReadExt};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use kube::Error;
 use kube::api::WatchParams;
-use kube::core::{Request, Status};
-use kube::{Api, Error, Resource};
+use kube::core::Status;
 use serde::Deserialize;
 use serde::de::Error as _;
 use serde_json::value::RawValue;
 
-use super::decoding::Decoder;
+use crate::api::raw::RawApi;
 use crate::metadata_only::Written;
 
 /// Bytes of room that a watch keeps for its next line.
@@ -25,8 +25,8 @@ const KEPT_LINE_BYTES: usize = 16 << 10;
 
 #[derive(Debug, PartialEq)]
 pub(super) enum Event<K> {
-    /// Added or modified. In a box: a Pod has kilobytes, and each future on its way would copy them.
-    Put(Box<K>),
+    /// Added or modified, with the decoder's result.
+    Put(K),
     Deleted(Box<ObjectMeta>),
     /// The resource version that the watch has come to.
     Bookmark(Option<String>),
@@ -39,17 +39,15 @@ pub(super) struct Events {
 }
 
 impl Events {
-    pub(super) async fn watch<K: Resource + Clone>(api: &Api<K>, parameters: &WatchParams, version: &str) -> Result<Self, Error> {
-        let watch = if K::metadata_api() { Request::watch_metadata } else { Request::watch };
-        let request = watch(&Request::new(api.resource_url()), parameters, version).map_err(Error::BuildRequest)?;
-        let client = api.clone().into_client();
-        Ok(Events { answer: Box::pin(client.request_stream(request).await?), line: String::new() })
+    pub(super) async fn watch(api: &RawApi, parameters: &WatchParams, version: &str) -> Result<Self, Error> {
+        let request = api.build_watch(parameters, version)?;
+        Ok(Events { answer: Box::pin(api.client.request_stream(request).await?), line: String::new() })
     }
 
     /// None: the watch has ended, perhaps in the middle of a line. An event `ERROR` is `Error::Api`.
-    pub(super) async fn next<K>(&mut self, decoder: Decoder<K>) -> Result<Option<Event<K>>, Error> {
+    pub(super) async fn next<K>(&mut self, mut decoder: impl FnMut(&str) -> serde_json::Result<K>) -> Result<Option<Event<K>>, Error> {
         while self.read_line().await? {
-            match decode(self.line.trim_end(), decoder) {
+            match decode(self.line.trim_end(), &mut decoder) {
                 // An empty line, or a last one that was cut off.
                 Err(Error::SerdeError(_)) if self.line.trim().is_empty() || !self.line.ends_with('\n') => {}
                 event => return event.map(Some),
@@ -75,7 +73,7 @@ fn is_cut_off(error: &(dyn std::error::Error + 'static)) -> bool {
         .any(|cause| cause.downcast_ref::<std::io::Error>().is_some_and(|cause| cause.kind() == ErrorKind::UnexpectedEof))
 }
 
-fn decode<K>(line: &str, decoder: Decoder<K>) -> Result<Event<K>, Error> {
+fn decode<K>(line: &str, decoder: &mut impl FnMut(&str) -> serde_json::Result<K>) -> Result<Event<K>, Error> {
     // As servers write events: the object's end is known without reading it twice.
     let usual = || {
         let (r#type, rest) = line.strip_prefix(r#"{"type":""#)?.split_once('"')?;
@@ -87,9 +85,9 @@ fn decode<K>(line: &str, decoder: Decoder<K>) -> Result<Event<K>, Error> {
     }
 }
 
-fn event<K>((r#type, object): (&str, &str), decoder: Decoder<K>) -> Result<Event<K>, Error> {
+fn event<K>((r#type, object): (&str, &str), decoder: &mut impl FnMut(&str) -> serde_json::Result<K>) -> Result<Event<K>, Error> {
     match r#type {
-        "ADDED" | "MODIFIED" => decoder(object).map(|object| Event::Put(Box::new(object))).map_err(Error::SerdeError),
+        "ADDED" | "MODIFIED" => decoder(object).map(Event::Put).map_err(Error::SerdeError),
         "DELETED" => Ok(Event::Deleted(Box::new(metadata(object)?))),
         "BOOKMARK" => Ok(Event::Bookmark(metadata(object)?.resource_version)),
         "ERROR" => Err(serde_json::from_str(object).map_or_else(Error::SerdeError, Error::Api)),
@@ -133,7 +131,7 @@ mod tests {
 
     #[tokio::test]
     async fn events_are_read_however_they_are_written() {
-        let put = || Some(Event::Put(Box::new(json!({"a": {}}))));
+        let put = || Some(Event::Put(json!({"a": {}})));
         let named = Box::new(ObjectMeta { name: Some("p".into()), ..ObjectMeta::default() });
         let rows = [
             (r#"{"type":"ADDED","object":{"a":{}}}"#, put()),
@@ -158,7 +156,7 @@ mod tests {
         let owned = json!({"metadata": {"annotations": note, "managedFields": owners, "name": "j"}, "spec": spec});
         for sent in [&owned, &bare] {
             let line = format!(r#"{{"type":"ADDED","object":{sent}}}"#);
-            assert_eq!(events(&line).next::<Value>(whole).await.unwrap(), Some(Event::Put(Box::new(bare.clone()))), "{line}");
+            assert_eq!(events(&line).next::<Value>(whole).await.unwrap(), Some(Event::Put(bare.clone())), "{line}");
         }
     }
 

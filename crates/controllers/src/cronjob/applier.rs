@@ -10,7 +10,8 @@ use crate::{
     writes::{self, Done, namespace_terminating, parameters, said},
 };
 use k8s_openapi::api::batch::v1::{CronJob, CronJobStatus, Job};
-use kube::{Api, Client, Error, api::PropagationPolicy};
+use kube::{Client, Error, api::PropagationPolicy};
+use piecework_client::Api;
 use piecework_client::{
     owner::object_reference,
     patch::{is_already_exists, is_transient},

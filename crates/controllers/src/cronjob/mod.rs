@@ -17,7 +17,8 @@ use crate::{
 use applier::Applier;
 use jiff::tz::TimeZone;
 use k8s_openapi::api::batch::v1::{CronJob, Job};
-use kube::{Api, Client};
+use kube::Client;
+use piecework_client::Api;
 use piecework_client::{
     clock::Clock,
     informer::{Cache, Delta, object_key},

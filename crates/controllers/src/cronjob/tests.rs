@@ -69,7 +69,7 @@ fn losing_a_status(
 async fn ticking(client: &Client, policy: &str) -> (Controller, SetClock) {
     let template = json!({"spec": {"template": {"spec": {"restartPolicy": "Never", "containers": [{"name": "c", "image": "i"}]}}}});
     let spec = json!({"schedule": "* * * * *", "concurrencyPolicy": policy, "jobTemplate": template, "successfulJobsHistoryLimit": 0});
-    let cron_job = serde_json::from_value(json!({"metadata": {"name": "tick"}, "spec": spec})).unwrap();
+    let cron_job = piecework_codec::from_value(json!({"metadata": {"name": "tick"}, "spec": spec})).unwrap();
     let created = Api::<CronJob>::default_namespaced(client.clone()).create(&PostParams::default(), &cron_job).await.unwrap();
     let begun = created.metadata.creation_timestamp.unwrap().0;
     let clock = SetClock(Arc::new(Mutex::new(begun + SignedDuration::from_mins(1))));

@@ -53,7 +53,7 @@ mod tests {
         let object = |uid: &str, version: u32, deleted: bool, owner: &str| -> ObjectMeta {
             let deleted = deleted.then_some("2026-01-01T00:00:00Z");
             let owner = json!({"apiVersion": "v1", "kind": "Pod", "name": "o", "uid": owner});
-            serde_json::from_value(json!({
+            piecework_codec::from_value(json!({
                 "uid": uid, "resourceVersion": version.to_string(), "deletionTimestamp": deleted, "ownerReferences": [owner, owner]
             }))
             .unwrap()

@@ -23,11 +23,12 @@ use k8s_openapi::{
 };
 use kinds::Kinds;
 use kube::{
-    Api, Client,
+    Client,
     api::{ListParams, PropagationPolicy},
     core::DynamicObject,
 };
 use listing::Listing;
+use piecework_client::Api;
 use piecework_client::{
     clock::Clock,
     informer::{Cache, Delta, object_key},

@@ -14,9 +14,10 @@ use axum::{Router, extract::Request, http::Method, response::Response};
 use futures::future::try_join_all;
 use k8s_openapi::{api::core::v1::ConfigMap, apimachinery::pkg::apis::meta::v1::ObjectMeta};
 use kube::{
-    Api, Client,
+    Client,
     api::{DeleteParams, PostParams, PropagationPolicy},
 };
+use piecework_client::Api;
 use piecework_client::{clock::SystemClock, patch::is_conflict, recorder::Recorder};
 use piecework_reconcile::ownership::ObjectRef;
 use serde_json::{Value, json};
@@ -46,7 +47,7 @@ async fn an_object_orphaned_in_the_meantime_lives() {
     let api: Api<ConfigMap> = Api::default_namespaced(Client::new(router, "default"));
     let owner = json!({"apiVersion": "batch/v1", "kind": "Job", "name": "old", "uid": "gone"});
     let owned = json!({"metadata": {"name": "kept", "ownerReferences": [owner]}});
-    let cached = api.create(&PostParams::default(), &serde_json::from_value(owned).unwrap()).await.unwrap();
+    let cached = api.create(&PostParams::default(), &piecework_codec::from_value(owned).unwrap()).await.unwrap();
     let cached = ObjectRef::of(&cached.metadata);
     writes::drop_owners(&api, &cached, &["gone".into()], &[]).await.unwrap();
     let refused = writes::delete_as_seen(&api, &cached, PropagationPolicy::Background).await.unwrap_err();
@@ -93,7 +94,7 @@ async fn an_owner_that_the_cache_does_not_show_is_asked_for_again() {
     let client = Client::new(router, "default");
     let (collector, tasks) = collector(&client).await;
     drop(tasks);
-    let owner = serde_json::from_value(json!({"metadata": {"name": "owner"}})).unwrap();
+    let owner = piecework_codec::from_value(json!({"metadata": {"name": "owner"}})).unwrap();
     let owner: ConfigMap = Api::default_namespaced(client).create(&PostParams::default(), &owner).await.unwrap();
     let reference = json!({"apiVersion": "v1", "kind": "ConfigMap", "name": "owner", "uid": owner.metadata.uid});
     let mut again = Again::No;
@@ -110,7 +111,7 @@ async fn owners_that_are_let_go_together_share_one_look_at_the_namespace() {
     let client = Client::new(counting(router, reads.clone()), "default");
     let api: Api<ConfigMap> = Api::default_namespaced(client.clone());
     let create = async |name: String, owners: Value| {
-        let object = serde_json::from_value(json!({"metadata": {"name": name, "ownerReferences": owners}})).unwrap();
+        let object = piecework_codec::from_value(json!({"metadata": {"name": name, "ownerReferences": owners}})).unwrap();
         api.create(&PostParams::default(), &object).await.unwrap()
     };
     for number in 0..OWNERS {

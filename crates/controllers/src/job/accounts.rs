@@ -34,7 +34,8 @@ mod tests {
 
     use super::*;
     use crate::{Tasks, job::applier_tests::api_server};
-    use kube::{Api, Client, api::PostParams};
+    use kube::{Client, api::PostParams};
+    use piecework_client::Api;
     use piecework_client::backoff::RetryLimits;
     use serde_json::{Value, json};
     use std::time::Duration;
@@ -46,7 +47,7 @@ mod tests {
         let jobs: Api<Job> = Api::default_namespaced(client.clone());
         let job = |name: &str, account: Value| {
             let spec = json!({"restartPolicy": "Never", "serviceAccountName": account, "containers": [{"name": "c", "image": "i"}]});
-            serde_json::from_value(json!({"metadata": {"name": name}, "spec": {"template": {"spec": spec}}})).unwrap()
+            piecework_codec::from_value(json!({"metadata": {"name": name}, "spec": {"template": {"spec": spec}}})).unwrap()
         };
         for (name, account) in [("plain", Value::Null), ("waiting", json!("builder")), ("other", json!("tester"))] {
             jobs.create(&PostParams::default(), &job(name, account)).await.unwrap();
@@ -60,7 +61,7 @@ mod tests {
         accounts.synced().await;
         let api: Api<ServiceAccount> = Api::default_namespaced(client.clone());
         for name in ["builder", "tester"] {
-            let account = serde_json::from_value(json!({"metadata": {"name": name}})).unwrap();
+            let account = piecework_codec::from_value(json!({"metadata": {"name": name}})).unwrap();
             api.create(&PostParams::default(), &account).await.unwrap();
         }
         // The account `default` may have been listed before the Jobs were, or after.

@@ -56,7 +56,8 @@ fn with_label(namespace: &str, (key, value): (&String, &String)) -> String {
 #[allow(clippy::unwrap_used)]
 mod tests {
     use piecework_api::strategy::CONTROLLER_UID_LABELS;
-    use serde_json::{from_value, json};
+    use piecework_codec::from_value;
+    use serde_json::json;
 
     use super::*;
 

@@ -13,7 +13,8 @@ use k8s_openapi::api::{
     batch::v1::{Job, JobStatus},
     core::v1::Pod,
 };
-use kube::{Api, Client, api::PropagationPolicy};
+use kube::{Client, api::PropagationPolicy};
+use piecework_client::Api;
 use piecework_client::{
     clock::Clock,
     informer::Cache,

@@ -18,10 +18,11 @@ use k8s_openapi::api::{
     core::v1::{Event, Pod},
 };
 use kube::{
-    Api, Client,
+    Client,
     api::{DeleteParams, ListParams, PostParams},
 };
 use piecework_apiserver::{ApiServer, Identity, Options, pki::Pki};
+use piecework_client::Api;
 use piecework_client::{
     clock::{Clock, SystemClock},
     informer::{Cache, Informer},
@@ -48,7 +49,7 @@ pub(crate) async fn api_server() -> (Router, tempfile::TempDir) {
 
 async fn create_job(client: &Client) -> Job {
     let job = json!({"metadata": {"name": "j"}, "spec": {"template": {"spec": {"restartPolicy": "Never", "containers": [{"name": "c", "image": "i"}]}}}});
-    Api::default_namespaced(client.clone()).create(&PostParams::default(), &serde_json::from_value(job).unwrap()).await.unwrap()
+    Api::default_namespaced(client.clone()).create(&PostParams::default(), &piecework_codec::from_value(job).unwrap()).await.unwrap()
 }
 
 fn applier(client: &Client, pods: Cache<Pod>) -> (Applier, Recorder, Memory) {
@@ -83,7 +84,7 @@ async fn a_deletion_that_the_cache_shows_already_is_not_waited_for() {
     let mut decided = Vec::new();
     for name in ["deleted-meanwhile", "running"] {
         let spec = json!({"restartPolicy": "Never", "nodeName": "n", "containers": [{"name": "c", "image": "i"}]});
-        let pod = serde_json::from_value(json!({"metadata": {"name": name}, "spec": spec})).unwrap();
+        let pod = piecework_codec::from_value(json!({"metadata": {"name": name}, "spec": spec})).unwrap();
         decided.push(pods.create(&PostParams::default(), &pod).await.unwrap());
     }
     pods.delete("deleted-meanwhile", &DeleteParams::default()).await.unwrap();

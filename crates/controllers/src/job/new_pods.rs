@@ -46,7 +46,9 @@ mod tests {
         let failures = |count| json!({"labels": {"a": "b"}, "annotations": {"batch.kubernetes.io/job-index-failure-count": count}});
         for (metadata, lack_labels, are_retries) in [(failures("0"), false, false), (failures("1"), false, true), (json!({}), true, false)]
         {
-            let pods = serde_json::from_value(json!([{"metadata": metadata}, {"metadata": failures("0")}])).unwrap();
+            let pods = [json!({"metadata": metadata}), json!({"metadata": failures("0")})]
+                .map(|pod| piecework_codec::from_value(pod).unwrap())
+                .to_vec();
             let mut plan = Plan { stages: vec![Stage::CreatePods(pods)], ..Plan::default() };
             let new = NewPods::take(&mut plan).unwrap();
             assert_eq!((new.bodies.len(), new.lack_labels, new.are_retries), (2, lack_labels, are_retries), "{metadata}");

@@ -133,7 +133,7 @@ mod tests {
     use serde_json::{Value, json};
 
     fn job(spec: Value, status: Value) -> Job {
-        serde_json::from_value(json!({"metadata": {"name": "j", "uid": "u", "resourceVersion": "7"}, "spec": spec, "status": status}))
+        piecework_codec::from_value(json!({"metadata": {"name": "j", "uid": "u", "resourceVersion": "7"}, "spec": spec, "status": status}))
             .unwrap()
     }
 
@@ -217,7 +217,7 @@ mod tests {
     fn finished_pods_come_and_go() {
         let pod = |phase: &str, tracked: bool| -> Pod {
             let finalizers = if tracked { json!([TRACKING_FINALIZER]) } else { json!([]) };
-            serde_json::from_value(json!({"metadata": {"finalizers": finalizers}, "status": {"phase": phase}})).unwrap()
+            piecework_codec::from_value(json!({"metadata": {"finalizers": finalizers}, "status": {"phase": phase}})).unwrap()
         };
         let (running, ended, counted) = (pod("Running", true), pod("Failed", true), pod("Failed", false));
         // (before, after, event)
@@ -245,7 +245,7 @@ mod tests {
             let container = json!({"name": "c", "image": "i", "imageID": "", "ready": false, "restartCount": 0,
                 "state": {"terminated": {"exitCode": code}}});
             let status = json!({"phase": "Failed", "containerStatuses": [container]});
-            serde_json::from_value(json!({"metadata": {"finalizers": finalizers}, "status": status})).unwrap()
+            piecework_codec::from_value(json!({"metadata": {"finalizers": finalizers}, "status": status})).unwrap()
         };
         let rule = |action: &str, code: i32| json!({"action": action, "onExitCodes": {"operator": "In", "values": [code]}});
         let rules = [rule("Count", 1), rule("Ignore", 2), rule("FailJob", 3), rule("FailIndex", 4), rule("Ignore", 1)];

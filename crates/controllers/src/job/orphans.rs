@@ -5,7 +5,8 @@
 use super::adoption;
 use crate::{work::Again, writes};
 use k8s_openapi::api::{batch::v1::Job, core::v1::Pod};
-use kube::{Api, Client};
+use kube::Client;
+use piecework_client::Api;
 use piecework_client::informer::Cache;
 use piecework_client::path::find;
 use piecework_reconcile::{

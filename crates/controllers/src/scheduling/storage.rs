@@ -11,8 +11,9 @@ use k8s_openapi::api::{
     core::v1::{PersistentVolume, PersistentVolumeClaim, Pod},
     storage::v1::StorageClass,
 };
-use kube::{Api, Client, Resource};
+use kube::{Client, Resource};
 use piecework_api::volume_binding::{SELECTED_NODE, volume_name};
+use piecework_client::Api;
 use piecework_client::{
     informer::{Cache, object_key},
     patch::{Patch, patch},

@@ -16,7 +16,8 @@ use crate::{
 };
 use jiff::Timestamp;
 use k8s_openapi::api::batch::v1::Job;
-use kube::{Api, Client, api::PropagationPolicy};
+use kube::{Client, api::PropagationPolicy};
+use piecework_client::Api;
 use piecework_client::{
     clock::Clock,
     informer::{Cache, Delta, object_key},

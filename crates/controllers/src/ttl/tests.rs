@@ -97,7 +97,7 @@ impl World {
     async fn create(&self, name: &str, ttl: Value) -> Job {
         let spec = json!({"parallelism": 0, "ttlSecondsAfterFinished": ttl,
             "template": {"spec": {"restartPolicy": "Never", "containers": [{"name": "c", "image": "i"}]}}});
-        let job = serde_json::from_value(json!({"metadata": {"name": name}, "spec": spec})).unwrap();
+        let job = piecework_codec::from_value(json!({"metadata": {"name": name}, "spec": spec})).unwrap();
         self.jobs.create(&PostParams::default(), &job).await.unwrap()
     }
 
@@ -119,7 +119,7 @@ impl World {
     /// Returns when the object is gone.
     async fn gone<K>(&self, api: &Api<K>, name: &str)
     where
-        K: Resource + Clone + Debug + serde::de::DeserializeOwned,
+        K: Resource + Clone + Debug + piecework_codec::Codec,
     {
         let listed = api.list(&ListParams::default().fields(&format!("metadata.name={name}"))).await.unwrap();
         if listed.items.is_empty() {
@@ -151,7 +151,7 @@ async fn an_expired_job_goes_in_the_foreground_with_its_pods() {
     let owner = json!({"apiVersion": "batch/v1", "kind": "Job", "name": "over", "uid": job.metadata.uid, "controller": true, "blockOwnerDeletion": true});
     let pod = json!({"metadata": {"name": "over-pod", "ownerReferences": [owner]}, "spec": {"restartPolicy": "Never", "containers": [{"name": "c", "image": "i"}]}});
     let pods: Api<Pod> = Api::default_namespaced(world.client.clone());
-    pods.create(&PostParams::default(), &serde_json::from_value(pod).unwrap()).await.unwrap();
+    pods.create(&PostParams::default(), &piecework_codec::from_value(pod).unwrap()).await.unwrap();
     world.finish("over").await;
     world.gone(&world.jobs, "over").await;
     assert!(pods.get_opt("over-pod").await.unwrap().is_none(), "in the foreground the Pods go first");

@@ -4,8 +4,9 @@
 //! thousand.
 
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod, Volume};
-use kube::{Api, Client, api::ListParams};
+use kube::{Client, api::ListParams};
 use piecework_api::volume_binding::claim_name;
+use piecework_client::Api;
 use piecework_client::informer::object_key;
 use piecework_reconcile::{ownership, volumes::Step};
 use std::collections::BTreeSet;

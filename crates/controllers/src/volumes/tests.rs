@@ -22,7 +22,7 @@ async fn what_is_to_be_kept_after_all_is_not_erased() {
             "claimRef": {"namespace": "default", "name": "gone", "uid": "1"},
         });
         let volume = json!({"metadata": {"name": name, "annotations": {PROVISIONED_BY: PROVISIONER}}, "spec": spec});
-        api.create(&writes::parameters(), &serde_json::from_value(volume).unwrap()).await.unwrap();
+        api.create(&writes::parameters(), &piecework_codec::from_value(volume).unwrap()).await.unwrap();
     }
     let host = HostVolumes { directory: place.path().to_owned(), node: "n".into() };
     let clock: Arc<dyn Clock> = Arc::new(SystemClock);
@@ -66,7 +66,7 @@ fn only_what_is_in_the_directory_of_volumes_is_removed() {
 fn the_end_of_a_pod_concerns_its_claims_and_so_does_its_removal() {
     let pod = |phase: &str, volumes: Value| -> Arc<Pod> {
         let spec = json!({"nodeName": "n", "containers": [], "volumes": volumes});
-        Arc::new(serde_json::from_value(json!({"spec": spec, "status": {"phase": phase}})).unwrap())
+        Arc::new(piecework_codec::from_value(json!({"spec": spec, "status": {"phase": phase}})).unwrap())
     };
     let claims = || json!([{"name": "v", "persistentVolumeClaim": {"claimName": "c"}}]);
     let (running, over, other) = (pod("Running", claims()), pod("Succeeded", claims()), pod("Running", json!([])));
@@ -88,14 +88,14 @@ async fn a_change_is_looked_at_with_what_belongs_to_it() {
     for (name, volume) in [("a", Some("va")), ("rival", Some("va")), ("b", Some("vb")), ("open", None), ("served", None)] {
         let spec = json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1"}}, "volumeName": volume});
         let claim = json!({"metadata": {"name": name}, "spec": spec});
-        claims.create(&writes::parameters(), &serde_json::from_value(claim).unwrap()).await.unwrap();
+        claims.create(&writes::parameters(), &piecework_codec::from_value(claim).unwrap()).await.unwrap();
     }
     // (volume, the claim that it is set aside for)
     for (name, claim) in [("va", Some("a")), ("vb", Some("b")), ("free", None), ("made", Some("served")), ("left", Some("gone"))] {
         let claim = claim.map(|name| json!({"namespace": "default", "name": name}));
         let spec = json!({"capacity": {"storage": "1"}, "accessModes": ["ReadWriteOnce"], "hostPath": {"path": "/v"}, "claimRef": claim});
         let volume = json!({"metadata": {"name": name}, "spec": spec});
-        volumes.create(&writes::parameters(), &serde_json::from_value(volume).unwrap()).await.unwrap();
+        volumes.create(&writes::parameters(), &piecework_codec::from_value(volume).unwrap()).await.unwrap();
     }
     let clock: Arc<dyn Clock> = Arc::new(SystemClock);
     let (mut informers, mut tasks) = (Informers::new(&client), Tasks::default());
@@ -129,11 +129,11 @@ async fn the_volume_of_a_claim_that_the_cache_never_showed_is_released() {
     let (claims, volumes) =
         (Api::<PersistentVolumeClaim>::default_namespaced(client.clone()), Api::<PersistentVolume>::all(client.clone()));
     let claim = json!({"metadata": {"name": "c"}, "spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1"}}}});
-    let claim = claims.create(&writes::parameters(), &serde_json::from_value(claim).unwrap()).await.unwrap();
+    let claim = claims.create(&writes::parameters(), &piecework_codec::from_value(claim).unwrap()).await.unwrap();
     let of = json!({"namespace": "default", "name": "c", "uid": claim.metadata.uid});
     let spec = json!({"capacity": {"storage": "1"}, "accessModes": ["ReadWriteOnce"], "hostPath": {"path": "/v"}, "claimRef": of});
     let volume = json!({"metadata": {"name": "v"}, "spec": spec});
-    volumes.create(&writes::parameters(), &serde_json::from_value(volume).unwrap()).await.unwrap();
+    volumes.create(&writes::parameters(), &piecework_codec::from_value(volume).unwrap()).await.unwrap();
     let (clock, mut informers): (Arc<dyn Clock>, _) = (Arc::new(SystemClock), Informers::new(&client));
     let shell = Shell::new(&mut informers, &client, &clock, None);
     tokio::spawn(informers.volumes.informer.run());
@@ -158,7 +158,7 @@ async fn a_claim_stays_for_a_pod_that_the_cache_does_not_show() {
     for name in ["used", "unused"] {
         let spec = json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1"}}});
         claims
-            .create(&writes::parameters(), &serde_json::from_value(json!({"metadata": {"name": name}, "spec": spec})).unwrap())
+            .create(&writes::parameters(), &piecework_codec::from_value(json!({"metadata": {"name": name}, "spec": spec})).unwrap())
             .await
             .unwrap();
         claims.delete(name, &Default::default()).await.unwrap();
@@ -166,7 +166,7 @@ async fn a_claim_stays_for_a_pod_that_the_cache_does_not_show() {
     let volumes = json!([{"name": "v", "persistentVolumeClaim": {"claimName": "used"}}]);
     let pod =
         json!({"metadata": {"name": "p"}, "spec": {"nodeName": "n", "containers": [{"name": "c", "image": "i"}], "volumes": volumes}});
-    pods.create(&writes::parameters(), &serde_json::from_value(pod).unwrap()).await.unwrap();
+    pods.create(&writes::parameters(), &piecework_codec::from_value(pod).unwrap()).await.unwrap();
     let (clock, mut informers): (Arc<dyn Clock>, _) = (Arc::new(SystemClock), Informers::new(&client));
     let shell = Shell::new(&mut informers, &client, &clock, None);
     tokio::spawn(informers.claims.informer.run());

@@ -2,7 +2,8 @@
 
 use crate::cluster::{Cluster, finished, job};
 use k8s_openapi::api::core::v1::ServiceAccount;
-use kube::{Api, api::PostParams};
+use kube::api::PostParams;
+use piecework_client::Api;
 use serde_json::json;
 
 #[tokio::test]
@@ -17,7 +18,7 @@ async fn creation_fails_loudly_and_resumes_when_the_account_exists() {
         "Error creating: pods \"late-\" is forbidden: error looking up service account default/builder: serviceaccount \"builder\" not found"
     );
     assert!(cluster.pods_when(|_| true).await.is_empty());
-    let account: ServiceAccount = serde_json::from_value(json!({"metadata": {"name": "builder"}})).unwrap();
+    let account: ServiceAccount = piecework_codec::from_value(json!({"metadata": {"name": "builder"}})).unwrap();
     Api::default_namespaced(cluster.client.clone()).create(&PostParams::default(), &account).await.unwrap();
     let done = cluster.job_when("late", finished).await;
     assert_eq!(done.status.unwrap().succeeded, Some(1));

@@ -12,18 +12,19 @@ use k8s_openapi::api::{
     core::v1::{Event, Node, Pod},
 };
 use kube::{
-    Api, Client, Resource,
+    Client, Resource,
     api::{DeleteParams, ListParams, PostParams, Preconditions, WatchEvent, WatchParams},
 };
 use piecework_apiserver::{ApiServer, Identity, Options, pki::Pki};
+use piecework_client::Api;
 use piecework_client::{
     clock::SystemClock,
     informer::{Delta, Informer},
     patch::{Patch, patch_status},
 };
+use piecework_codec::Codec;
 use piecework_controllers::metrics::Metrics;
 use piecework_store::{EmbeddedOptions, EmbeddedStore};
-use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::{collections::BTreeMap, fmt::Debug, sync::Arc, time::Duration};
@@ -128,7 +129,7 @@ impl Cluster {
 
     pub async fn add_node(&self, name: &str, cpu: &str) {
         let nodes: Api<Node> = Api::all(self.client.clone());
-        let node = serde_json::from_value(json!({"metadata": {"name": name}})).unwrap();
+        let node = piecework_codec::from_value(json!({"metadata": {"name": name}})).unwrap();
         nodes.create(&PostParams::default(), &node).await.unwrap();
         let status = json!({"status": {"allocatable": {"cpu": cpu, "memory": "16Gi", "pods": "1000"}, "capacity": {"cpu": cpu, "memory": "16Gi", "pods": "1000"},
             "conditions": [{"type": "Ready", "status": "True", "reason": "KubeletReady", "message": "", "lastHeartbeatTime": "2026-01-01T00:00:00Z",
@@ -145,7 +146,7 @@ impl Cluster {
     }
 
     pub async fn create_job(&self, job: Value) -> Job {
-        self.jobs().create(&PostParams::default(), &serde_json::from_value(job).unwrap()).await.unwrap()
+        self.jobs().create(&PostParams::default(), &piecework_codec::from_value(job).unwrap()).await.unwrap()
     }
 
     /// Waits until the Job looks as wanted.
@@ -196,7 +197,7 @@ pub fn finished(job: &Job) -> bool {
 
 pub async fn object_when<K>(api: &Api<K>, name: &str, wanted: impl Fn(&K) -> bool) -> K
 where
-    K: Resource<DynamicType = ()> + Clone + Debug + DeserializeOwned,
+    K: Resource<DynamicType = ()> + Clone + Debug + Codec,
 {
     let mut found = list_when(api, |all: &BTreeMap<String, K>| all.get(name).is_some_and(&wanted)).await;
     found.remove(name).unwrap()
@@ -205,7 +206,7 @@ where
 /// List and watch until the collection looks as wanted.
 pub async fn list_when<K>(api: &Api<K>, wanted: impl Fn(&BTreeMap<String, K>) -> bool) -> BTreeMap<String, K>
 where
-    K: Resource<DynamicType = ()> + Clone + Debug + DeserializeOwned,
+    K: Resource<DynamicType = ()> + Clone + Debug + Codec,
 {
     let name = |object: &K| object.meta().name.clone().unwrap_or_default();
     let list = api.list(&ListParams::default()).await.unwrap();

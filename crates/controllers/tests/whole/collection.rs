@@ -4,11 +4,11 @@ use crate::cluster::{Cluster, PATIENCE, finished, job, list_when, object_when};
 use futures::TryStreamExt;
 use k8s_openapi::api::core::v1::{ConfigMap, Namespace, Pod};
 use kube::{
-    Api,
     api::{DeleteParams, ListParams, PostParams, WatchEvent, WatchParams},
     core::{ApiResource, DynamicObject},
 };
 use piecework_api::kinds;
+use piecework_client::Api;
 use piecework_reconcile::ownership::{TRACKING_FINALIZER, controller, has_finalizer};
 use serde_json::{Value, json};
 
@@ -83,17 +83,17 @@ async fn deleting_pods_of_a_finished_job_changes_nothing() {
 async fn a_namespace_is_emptied() {
     let cluster = Cluster::with_node().await;
     let namespaces: Api<Namespace> = Api::all(cluster.client.clone());
-    let namespace = serde_json::from_value(json!({"metadata": {"name": "work"}})).unwrap();
+    let namespace = piecework_codec::from_value(json!({"metadata": {"name": "work"}})).unwrap();
     namespaces.create(&PostParams::default(), &namespace).await.unwrap();
     let jobs: Api<k8s_openapi::api::batch::v1::Job> = Api::namespaced(cluster.client.clone(), "work");
-    jobs.create(&PostParams::default(), &serde_json::from_value(job("a", None, json!({"parallelism": 2, "completions": 2}))).unwrap())
+    jobs.create(&PostParams::default(), &piecework_codec::from_value(job("a", None, json!({"parallelism": 2, "completions": 2}))).unwrap())
         .await
         .unwrap();
     let pods: Api<Pod> = Api::namespaced(cluster.client.clone(), "work");
     list_when(&pods, |pods| running(&pods.values().cloned().collect::<Vec<_>>(), 2)).await;
     let roles: Api<k8s_openapi::api::rbac::v1::Role> = Api::namespaced(cluster.client.clone(), "work");
     for name in ["read only", "who?", "a#b"] {
-        roles.create(&PostParams::default(), &serde_json::from_value(json!({"metadata": {"name": name}})).unwrap()).await.unwrap();
+        roles.create(&PostParams::default(), &piecework_codec::from_value(json!({"metadata": {"name": name}})).unwrap()).await.unwrap();
     }
     namespaces.delete("work", &DeleteParams::default()).await.unwrap();
     list_when(&namespaces, |all| !all.contains_key("work")).await;
@@ -176,7 +176,7 @@ async fn objects_of_every_kind_go_with_every_policy() {
             let mut object = body.clone();
             (object["apiVersion"], object["kind"]) = (json!(api_version), json!(kind_name));
             object["metadata"] = json!({"name": policy});
-            api.create(&PostParams::default(), &serde_json::from_value(object).unwrap()).await.unwrap();
+            api.create(&PostParams::default(), &piecework_codec::from_value(object).unwrap()).await.unwrap();
             api.delete(policy, &parameters).await.unwrap();
             until_gone(&api, policy).await;
         }
@@ -188,7 +188,7 @@ async fn owners_in_a_circle_go_together() {
     let cluster = Cluster::start().await;
     let api: Api<ConfigMap> = Api::default_namespaced(cluster.client.clone());
     let create = async |name: &str| {
-        let object = serde_json::from_value(json!({"metadata": {"name": name}})).unwrap();
+        let object = piecework_codec::from_value(json!({"metadata": {"name": name}})).unwrap();
         api.create(&PostParams::default(), &object).await.unwrap()
     };
     let (one, other) = (create("one").await, create("other").await);
@@ -211,7 +211,7 @@ async fn no_deletion_waits_for_itself_or_for_who_does_not_name_it() {
     // (object, its owner, the kind that it takes that for)
     let rows = [("a", "b", "ConfigMap"), ("b", "a", "ConfigMap"), ("own", "own", "ConfigMap"), ("mistaken", "own", "Map")];
     for (name, ..) in rows {
-        api.create(&PostParams::default(), &serde_json::from_value(json!({"metadata": {"name": name}})).unwrap()).await.unwrap();
+        api.create(&PostParams::default(), &piecework_codec::from_value(json!({"metadata": {"name": name}})).unwrap()).await.unwrap();
     }
     for (name, owner, kind) in rows {
         let uid = api.get(owner).await.unwrap().metadata.uid;
@@ -232,14 +232,14 @@ async fn no_deletion_waits_for_itself_or_for_who_does_not_name_it() {
 async fn an_owner_in_another_namespace_is_none() {
     let cluster = Cluster::start().await;
     let namespaces: Api<Namespace> = Api::all(cluster.client.clone());
-    let namespace = serde_json::from_value(json!({"metadata": {"name": "work"}})).unwrap();
+    let namespace = piecework_codec::from_value(json!({"metadata": {"name": "work"}})).unwrap();
     namespaces.create(&PostParams::default(), &namespace).await.unwrap();
     let there: Api<ConfigMap> = Api::namespaced(cluster.client.clone(), "work");
     let owner =
-        there.create(&PostParams::default(), &serde_json::from_value(json!({"metadata": {"name": "owner"}})).unwrap()).await.unwrap();
+        there.create(&PostParams::default(), &piecework_codec::from_value(json!({"metadata": {"name": "owner"}})).unwrap()).await.unwrap();
     let here: Api<ConfigMap> = Api::default_namespaced(cluster.client.clone());
     let reference = json!({"apiVersion": "v1", "kind": "ConfigMap", "name": "owner", "uid": owner.metadata.uid});
-    let owned = serde_json::from_value(json!({"metadata": {"name": "owned", "ownerReferences": [reference]}})).unwrap();
+    let owned = piecework_codec::from_value(json!({"metadata": {"name": "owned", "ownerReferences": [reference]}})).unwrap();
     here.create(&PostParams::default(), &owned).await.unwrap();
     list_when(&here, |all| !all.contains_key("owned")).await;
     assert!(cluster.told("OwnerRefInvalidNamespace").await.ends_with("does not exist in namespace \"default\""));
@@ -250,15 +250,15 @@ async fn an_object_without_a_namespace_has_no_owner_in_one() {
     let cluster = Cluster::start().await;
     let owners: Api<ConfigMap> = Api::default_namespaced(cluster.client.clone());
     let owner =
-        owners.create(&PostParams::default(), &serde_json::from_value(json!({"metadata": {"name": "owner"}})).unwrap()).await.unwrap();
+        owners.create(&PostParams::default(), &piecework_codec::from_value(json!({"metadata": {"name": "owner"}})).unwrap()).await.unwrap();
     let uid = owner.metadata.uid.unwrap();
     // When this one is gone, the collector has seen the owner, too.
     let absent = json!({"apiVersion": "v1", "kind": "ConfigMap", "name": "absent", "uid": "absent"});
-    let later = serde_json::from_value(json!({"metadata": {"name": "later", "ownerReferences": [absent]}})).unwrap();
+    let later = piecework_codec::from_value(json!({"metadata": {"name": "later", "ownerReferences": [absent]}})).unwrap();
     owners.create(&PostParams::default(), &later).await.unwrap();
     list_when(&owners, |all| !all.contains_key("later")).await;
     let reference = json!({"apiVersion": "v1", "kind": "ConfigMap", "name": "owner", "uid": uid});
-    let owned = serde_json::from_value(json!({"metadata": {"name": "owned", "ownerReferences": [reference]}})).unwrap();
+    let owned = piecework_codec::from_value(json!({"metadata": {"name": "owned", "ownerReferences": [reference]}})).unwrap();
     let namespaces: Api<Namespace> = Api::all(cluster.client.clone());
     namespaces.create(&PostParams::default(), &owned).await.unwrap();
     let expected = format!("ownerRef [v1/ConfigMap, namespace: , name: owner, uid: {uid}] does not exist in namespace \"\"");

@@ -5,10 +5,8 @@ use k8s_openapi::api::{
     batch::v1::{CronJob, Job},
     core::v1::Event,
 };
-use kube::{
-    Api,
-    api::{DeleteParams, PostParams, PropagationPolicy},
-};
+use kube::api::{DeleteParams, PostParams, PropagationPolicy};
+use piecework_client::Api;
 use piecework_client::patch::{Patch, patch};
 use piecework_reconcile::ownership::controller;
 use serde_json::{Value, json};
@@ -26,7 +24,7 @@ async fn create(cluster: &Cluster, schedule: &str, exit: Option<i32>, more: Valu
     for (key, value) in more.as_object().unwrap() {
         spec[key] = value.clone();
     }
-    let object = serde_json::from_value(json!({"metadata": {"name": "tick"}, "spec": spec})).unwrap();
+    let object = piecework_codec::from_value(json!({"metadata": {"name": "tick"}, "spec": spec})).unwrap();
     cron_jobs(cluster).create(&PostParams::default(), &object).await.unwrap()
 }
 

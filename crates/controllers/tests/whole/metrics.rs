@@ -2,7 +2,8 @@
 
 use crate::cluster::{Cluster, PATIENCE, job, object_when};
 use k8s_openapi::api::batch::v1::CronJob;
-use kube::{Api, api::PostParams};
+use kube::api::PostParams;
+use piecework_client::Api;
 use piecework_reconcile::ownership::{TRACKING_FINALIZER, has_finalizer};
 use serde_json::json;
 
@@ -39,7 +40,7 @@ async fn the_delay_of_a_cron_jobs_start_is_measured() {
     let cron_jobs: Api<CronJob> = Api::default_namespaced(cluster.client.clone());
     let template = job("tick", Some(0), json!({}))["spec"].clone();
     let cron_job = json!({"metadata": {"name": "tick"}, "spec": {"schedule": "@every 1s", "jobTemplate": {"spec": template}}});
-    cron_jobs.create(&PostParams::default(), &serde_json::from_value(cron_job).unwrap()).await.unwrap();
+    cron_jobs.create(&PostParams::default(), &piecework_codec::from_value(cron_job).unwrap()).await.unwrap();
     // The status is written after the Job was created and counted.
     object_when(&cron_jobs, "tick", |tick: &CronJob| tick.status.as_ref().is_some_and(|status| status.last_schedule_time.is_some())).await;
     let text = cluster.metrics.text();

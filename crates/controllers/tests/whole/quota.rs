@@ -2,10 +2,8 @@
 
 use crate::cluster::{Cluster, SILENT_NODE, finished, job, list_when, object_when};
 use k8s_openapi::api::core::v1::{Event, Pod, ResourceQuota};
-use kube::{
-    Api,
-    api::{DeleteParams, PostParams},
-};
+use kube::api::{DeleteParams, PostParams};
+use piecework_client::Api;
 use piecework_client::patch::{Patch, patch};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -16,7 +14,7 @@ fn used(quota: &ResourceQuota, name: &str) -> Option<String> {
 
 async fn limit(cluster: &Cluster, hard: Value) -> Api<ResourceQuota> {
     let quotas: Api<ResourceQuota> = Api::namespaced(cluster.client.clone(), "default");
-    let quota = serde_json::from_value(json!({"metadata": {"name": "q"}, "spec": {"hard": hard}})).unwrap();
+    let quota = piecework_codec::from_value(json!({"metadata": {"name": "q"}, "spec": {"hard": hard}})).unwrap();
     quotas.create(&PostParams::default(), &quota).await.unwrap();
     object_when(&quotas, "q", |quota| used(quota, "pods").is_some()).await;
     quotas
@@ -58,7 +56,7 @@ async fn a_pod_that_should_be_gone_makes_room_once() {
     let create = async |name: &str, finalizers: Value| {
         // Without a node, the Pod garbage collector would end it.
         let spec = json!({"nodeName": SILENT_NODE, "containers": [{"name": "c", "image": "perl"}]});
-        let pod = serde_json::from_value(json!({"metadata": {"name": name, "finalizers": finalizers}, "spec": spec})).unwrap();
+        let pod = piecework_codec::from_value(json!({"metadata": {"name": name, "finalizers": finalizers}, "spec": spec})).unwrap();
         cluster.pods().create(&PostParams::default(), &pod).await
     };
     create("held", json!(["example.com/held"])).await.unwrap();

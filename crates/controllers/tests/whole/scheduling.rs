@@ -5,7 +5,8 @@ use k8s_openapi::api::{
     core::v1::{PersistentVolume, PersistentVolumeClaim, Pod, PodCondition},
     storage::v1::StorageClass,
 };
-use kube::{Api, api::PostParams};
+use kube::api::PostParams;
+use piecework_client::Api;
 use serde_json::json;
 
 fn unscheduled(pod: &Pod) -> Option<&PodCondition> {
@@ -52,11 +53,11 @@ async fn a_binding_that_may_still_happen_keeps_its_room() {
     let mut timed_out = cluster.time_out("/api/v1/namespaces/default/pods/first/binding");
     let class = json!({"metadata": {"name": "urgent"}, "value": 1000, "preemptionPolicy": "Never"});
     let classes: Api<k8s_openapi::api::scheduling::v1::PriorityClass> = Api::all(cluster.client.clone());
-    classes.create(&PostParams::default(), &serde_json::from_value(class).unwrap()).await.unwrap();
+    classes.create(&PostParams::default(), &piecework_codec::from_value(class).unwrap()).await.unwrap();
     let create = async |name: &str, class: Option<&str>| {
         let containers = json!([{"name": "c", "image": "perl", "resources": {"requests": {"cpu": "8"}}}]);
         let pod = json!({"metadata": {"name": name}, "spec": {"containers": containers, "priorityClassName": class}});
-        cluster.pods().create(&PostParams::default(), &serde_json::from_value(pod).unwrap()).await.unwrap();
+        cluster.pods().create(&PostParams::default(), &piecework_codec::from_value(pod).unwrap()).await.unwrap();
     };
     create("first", None).await;
     timed_out.recv().await;
@@ -94,19 +95,19 @@ async fn a_volume_is_bound_where_its_pod_can_run() {
     let classes: Api<StorageClass> = Api::all(cluster.client.clone());
     let class =
         json!({"metadata": {"name": "disks"}, "provisioner": "kubernetes.io/no-provisioner", "volumeBindingMode": "WaitForFirstConsumer"});
-    classes.create(&new, &serde_json::from_value(class).unwrap()).await.unwrap();
+    classes.create(&new, &piecework_codec::from_value(class).unwrap()).await.unwrap();
     let volumes: Api<PersistentVolume> = Api::all(cluster.client.clone());
     for node in ["a", "b"] {
         cluster.add_node(node, "2").await;
         let spec = json!({"storageClassName": "disks", "accessModes": ["ReadWriteOnce"], "capacity": {"storage": "1Gi"},
             "local": {"path": "/disk"}, "nodeAffinity": {"required": on(node)}});
         let volume = json!({"metadata": {"name": format!("on-{node}")}, "spec": spec});
-        volumes.create(&new, &serde_json::from_value(volume).unwrap()).await.unwrap();
+        volumes.create(&new, &piecework_codec::from_value(volume).unwrap()).await.unwrap();
     }
     let claims: Api<PersistentVolumeClaim> = Api::namespaced(cluster.client.clone(), "default");
     let spec = json!({"storageClassName": "disks", "accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}});
     let claim = json!({"metadata": {"name": "data"}, "spec": spec});
-    claims.create(&new, &serde_json::from_value(claim).unwrap()).await.unwrap();
+    claims.create(&new, &piecework_codec::from_value(claim).unwrap()).await.unwrap();
     let mut there = job("there", Some(0), json!({}));
     let template = &mut there["spec"]["template"]["spec"];
     template["volumes"] = json!([{"name": "v", "persistentVolumeClaim": {"claimName": "data"}}]);
@@ -130,17 +131,17 @@ async fn each_claim_of_a_pod_gets_a_volume() {
     for number in 0..PODS {
         let class = format!("disks-{number}");
         let object = json!({"metadata": {"name": class}, "provisioner": "kubernetes.io/no-provisioner", "volumeBindingMode": "WaitForFirstConsumer"});
-        classes.create(&new, &serde_json::from_value(object).unwrap()).await.unwrap();
+        classes.create(&new, &piecework_codec::from_value(object).unwrap()).await.unwrap();
         for (name, size, modes) in [("x", "1Gi", json!(["ReadWriteOnce", "ReadWriteMany"])), ("y", "2Gi", json!(["ReadWriteOnce"]))] {
             let spec =
                 json!({"storageClassName": class, "accessModes": modes, "capacity": {"storage": size}, "hostPath": {"path": "/disk"}});
             let volume = json!({"metadata": {"name": format!("{name}-{number}")}, "spec": spec});
-            volumes.create(&new, &serde_json::from_value(volume).unwrap()).await.unwrap();
+            volumes.create(&new, &piecework_codec::from_value(volume).unwrap()).await.unwrap();
         }
         for (name, mode) in [("b", "ReadWriteOnce"), ("a", "ReadWriteMany")] {
             let spec = json!({"storageClassName": class, "accessModes": [mode], "resources": {"requests": {"storage": "1Gi"}}});
             let claim = json!({"metadata": {"name": format!("{name}-{number}")}, "spec": spec});
-            claims.create(&new, &serde_json::from_value(claim).unwrap()).await.unwrap();
+            claims.create(&new, &piecework_codec::from_value(claim).unwrap()).await.unwrap();
         }
     }
     for number in 0..PODS {

@@ -5,10 +5,8 @@ use k8s_openapi::api::{
     core::v1::{Endpoints, Service},
     discovery::v1::EndpointSlice,
 };
-use kube::{
-    Api,
-    api::{DeleteParams, PostParams},
-};
+use kube::api::{DeleteParams, PostParams};
+use piecework_client::Api;
 use piecework_client::patch::{Patch, patch_status};
 use serde_json::json;
 use std::collections::BTreeMap;
@@ -18,7 +16,7 @@ async fn endpoints_follow_the_pods_of_a_job() {
     let cluster = Cluster::with_node().await;
     let services: Api<Service> = Api::namespaced(cluster.client.clone(), "default");
     let service = json!({"metadata": {"name": "work"}, "spec": {"clusterIP": "None", "selector": {"job-name": "j"}}});
-    services.create(&PostParams::default(), &serde_json::from_value(service).unwrap()).await.unwrap();
+    services.create(&PostParams::default(), &piecework_codec::from_value(service).unwrap()).await.unwrap();
     cluster.create_job(job("j", None, json!({"parallelism": 2, "completions": 2}))).await;
     let pods = cluster.pods_when(|pods| pods.len() == 2).await;
     for (number, pod) in pods.iter().enumerate() {

@@ -8,11 +8,12 @@ use k8s_openapi::{
     api::{batch::v1::Job, core::v1::ConfigMap},
 };
 use kube::{
-    Api, Resource, ResourceExt,
+    Resource, ResourceExt,
     api::{PostParams, WatchEvent, WatchParams},
 };
+use piecework_client::Api;
+use piecework_codec::Codec;
 use piecework_controllers::limits::JOB_WORKERS;
-use serde::{Serialize, de::DeserializeOwned};
 use serde_json::{Value, json};
 use std::fmt::Debug;
 
@@ -23,12 +24,12 @@ const OTHER: &str = "kube-system";
 /// Out: the cluster, without controllers, and the version of the last object.
 async fn piled_up<K>(object: impl Fn(&str) -> Value) -> (Cluster, String)
 where
-    K: Resource<DynamicType = (), Scope = NamespaceResourceScope> + Clone + Debug + Serialize + DeserializeOwned,
+    K: Resource<DynamicType = (), Scope = NamespaceResourceScope> + Clone + Debug + Codec,
 {
     let mut cluster = Cluster::start().await;
     cluster.stop_controllers();
     let create = async |namespace, name: String| {
-        let object = serde_json::from_value(object(&name)).unwrap();
+        let object = piecework_codec::from_value(object(&name)).unwrap();
         Api::<K>::namespaced(cluster.client.clone(), namespace).create(&PostParams::default(), &object).await
     };
     try_join_all((0..MANY).map(|number| create("default", format!("many-{number}")))).await.unwrap();

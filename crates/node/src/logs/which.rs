@@ -89,7 +89,7 @@ mod tests {
             (running, "b", false, &[0], Err("container b is not valid for pod p")),
         ];
         for (state, container, previous, files, wanted) in cases {
-            let pod: Pod = serde_json::from_value(json!({
+            let pod: Pod = piecework_codec::from_value(json!({
                 "metadata": {"name": "p"}, "spec": {"containers": [{"name": "a"}]},
                 "status": {"containerStatuses": [{"name": "a", "image": "", "imageID": "", "ready": false, "restartCount": 0, "state": state}]}
             }))

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use k8s_openapi::api::core::v1::Node;
-use kube::Api;
+use piecework_client::Api;
 use kube::api::PostParams;
 use piecework_client::backoff::{Backoff, RetryLimits};
 use piecework_client::clock::Clock;
@@ -143,7 +143,7 @@ impl Heartbeat {
                 // conditions, so the status must be there from the start.
                 let mut new = self.announcement.node();
                 new["status"] = self.build_status_patch(&Node::default())["status"].clone();
-                let new = serde_json::from_value(new).map_err(kube::Error::SerdeError)?;
+                let new = piecework_codec::from_value(new).map_err(kube::Error::SerdeError)?;
                 match nodes.create(&PostParams::default(), &new).await {
                     Err(error) if is_already_exists(&error) => nodes.get(name).await?,
                     created => created?,
@@ -215,7 +215,7 @@ mod tests {
             images: ImageStore::open(directory.path()).unwrap().into(),
             host_shutdown: HostShutdown::default(),
         };
-        let node = serde_json::from_value(announcement().node()).unwrap();
+        let node = piecework_codec::from_value(announcement().node()).unwrap();
         tokio::select! {
             biased;
             error = heartbeat.run(&node) => Err(error),

@@ -5,7 +5,7 @@
 use jiff::Timestamp;
 use k8s_openapi::api::coordination::v1::{Lease, LeaseSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{MicroTime, ObjectMeta, OwnerReference};
-use kube::Api;
+use piecework_client::Api;
 use kube::api::PostParams;
 use piecework_api::node_lease::NAMESPACE;
 use piecework_client::patch::{Patch, is_not_found, patch};

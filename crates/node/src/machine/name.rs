@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use k8s_openapi::api::coordination::v1::{Lease, LeaseSpec};
 use k8s_openapi::api::core::v1::Node;
-use kube::Api;
+use piecework_client::Api;
 use piecework_api::node_lease::NAMESPACE;
 use piecework_client::backoff::{Backoff, RetryLimits};
 use piecework_client::complaint::plain;

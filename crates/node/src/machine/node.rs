@@ -205,7 +205,7 @@ pub(super) mod tests {
     #[test]
     fn a_name_belongs_to_one_agent() {
         let node = |identity: &str| -> Node {
-            serde_json::from_value(Announcement { identity: identity.into(), ..announcement() }.node()).unwrap()
+            piecework_codec::from_value(Announcement { identity: identity.into(), ..announcement() }.node()).unwrap()
         };
         let own = announcement();
         assert!(own.is_anothers(&node("b")));
@@ -224,7 +224,7 @@ pub(super) mod tests {
             (json!({}), json!({"example.com/dongle": "4"}), json!({"example.com/dongle": null})),
         ];
         for (capacity, allocatable, wanted) in cases {
-            let node: Node = serde_json::from_value(json!({"status": {"capacity": capacity, "allocatable": allocatable}})).unwrap();
+            let node: Node = piecework_codec::from_value(json!({"status": {"capacity": capacity, "allocatable": allocatable}})).unwrap();
             assert_eq!(has_new_resources(&node), wanted != json!({}), "{capacity} {allocatable}");
             let patch = announcement().status_patch(&node, None, &Pressures::new(), Timestamp::UNIX_EPOCH);
             let mut written = patch["status"]["allocatable"].clone();
@@ -236,7 +236,7 @@ pub(super) mod tests {
     #[test]
     fn a_node_says_what_it_was_told() {
         let taint = Taint { key: "k".into(), effect: "NoSchedule".into(), ..Taint::default() };
-        let node: Node = serde_json::from_value(Announcement { taints: vec![taint.clone()], ..announcement() }.node()).unwrap();
+        let node: Node = piecework_codec::from_value(Announcement { taints: vec![taint.clone()], ..announcement() }.node()).unwrap();
         assert_eq!(node.spec.unwrap().taints, Some(vec![taint]));
         let labels = node.metadata.labels.unwrap();
         assert_eq!((labels["disk"].as_str(), labels["kubernetes.io/hostname"].as_str()), ("ssd", "n"));
@@ -251,7 +251,7 @@ pub(super) mod tests {
         let patch = announcement().status_patch(&Node::default(), None, &Pressures::new(), first);
         let mut node = announcement().node();
         node["status"] = patch["status"].clone();
-        let node: Node = serde_json::from_value(node).unwrap();
+        let node: Node = piecework_codec::from_value(node).unwrap();
         let again = announcement().status_patch(&node, None, &Pressures::from([Pressure::Disk]), later);
         let ready = &again["status"]["conditions"][3];
         assert_eq!(ready["lastTransitionTime"], "2024-01-01T00:00:00Z");

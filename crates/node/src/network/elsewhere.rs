@@ -8,7 +8,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{Node, NodeSpec};
-use kube::Api;
+use piecework_client::Api;
 use kube::api::ListParams;
 use piecework_client::backoff::{Backoff, RetryLimits};
 use piecework_client::complaint::plain;
@@ -171,7 +171,7 @@ mod tests {
     fn node(name: &str, range: Value, address: &str) -> Arc<Node> {
         let addresses = json!([{"type": "Hostname", "address": name}, {"type": "InternalIP", "address": address}]);
         Arc::new(
-            serde_json::from_value(json!({"metadata": {"name": name}, "spec": {"podCIDR": range}, "status": {"addresses": addresses}}))
+            piecework_codec::from_value(json!({"metadata": {"name": name}, "spec": {"podCIDR": range}, "status": {"addresses": addresses}}))
                 .unwrap(),
         )
     }

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{Node, Pod, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
-use kube::Api;
+use piecework_client::Api;
 use kube::api::ListParams;
 use piecework_client::backoff::{Backoff, RetryLimits};
 use piecework_client::complaint::Told;

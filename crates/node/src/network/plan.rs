@@ -237,7 +237,7 @@ mod tests {
             port["containerPort"] = json!(80);
             let mut spec = json!({"containers": [{"name": "a", "ports": [port]}]});
             spec.as_object_mut().unwrap().extend(more.as_object().unwrap().clone());
-            let pod: Pod = serde_json::from_value(json!({"metadata": {"uid": "u"}, "spec": spec, "status": status})).unwrap();
+            let pod: Pod = piecework_codec::from_value(json!({"metadata": {"uid": "u"}, "spec": spec, "status": status})).unwrap();
             let mut forwarding = Forwarding::default();
             let loopback = host_ports(&[Arc::new(pod)], &mut forwarding);
             let mut seen: Vec<String> = forwarding

@@ -8,10 +8,11 @@ use std::fmt::Debug;
 use k8s_openapi::api::core::v1::{Node, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use kube::api::ListParams;
-use kube::{Api, Client, Resource};
+use kube::{Client, Resource};
+use piecework_client::Api;
 use piecework_client::backoff::{Backoff, RetryLimits};
 use piecework_client::complaint::plain;
-use serde::de::DeserializeOwned;
+use piecework_codec::Codec;
 use tokio::sync::watch;
 
 use super::elsewhere;
@@ -73,7 +74,7 @@ impl Prerequisites {
         Ok(())
     }
 
-    async fn check_list<K: Resource<DynamicType = ()> + Clone + DeserializeOwned + Debug>(&self) -> Result<(), String> {
+    async fn check_list<K: Resource<DynamicType = ()> + Clone + Codec + Debug>(&self) -> Result<(), String> {
         let resource = K::plural(&());
         match Api::<K>::all(self.client.clone()).list(&ListParams::default().limit(1)).await {
             Ok(_) => Ok(()),

@@ -329,7 +329,7 @@ mod tests {
     #[tokio::test]
     async fn informers_that_have_not_synced_are_reported() {
         let server: axum::Router = axum::Router::new().fallback(async || r#"{"metadata": {}, "items": []}"#);
-        let api = kube::Api::<Pod>::all(kube::Client::new(server, "default"));
+        let api = piecework_client::Api::<Pod>::all(kube::Client::new(server, "default"));
         let (informer, pods) = piecework_client::informer::Informer::new(api, Default::default());
         let runtime = Arc::new(piecework_runtime::scripted::ScriptedRuntime::new(jiff::Timestamp::UNIX_EPOCH));
         let cluster = ClusterNetwork { api: "127.0.0.1:1".parse().unwrap(), service_range: "10.96.0.0/16".parse().unwrap() };

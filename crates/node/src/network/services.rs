@@ -191,8 +191,8 @@ pub mod tests {
     /// Services and slices as the API writes them.
     pub fn from_json(services: &[Value], slices: &[Value]) -> Services {
         let services: Vec<Arc<v1::Service>> =
-            services.iter().map(|value| Arc::new(serde_json::from_value(value.clone()).unwrap())).collect();
-        let slices: Vec<Arc<EndpointSlice>> = slices.iter().map(|value| Arc::new(serde_json::from_value(value.clone()).unwrap())).collect();
+            services.iter().map(|value| Arc::new(piecework_codec::from_value(value.clone()).unwrap())).collect();
+        let slices: Vec<Arc<EndpointSlice>> = slices.iter().map(|value| Arc::new(piecework_codec::from_value(value.clone()).unwrap())).collect();
         join(&services, &slices, NODE)
     }
 

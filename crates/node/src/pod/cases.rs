@@ -31,7 +31,7 @@ pub(super) fn pod(policy: &str, containers: &[&str], extra: Value) -> Pod {
             _ => pod["spec"][key] = value.clone(),
         }
     }
-    serde_json::from_value(pod).unwrap()
+    piecework_codec::from_value(pod).unwrap()
 }
 
 pub(super) fn exit(code: i32, started: i64, finished: i64) -> Exit {
@@ -494,7 +494,7 @@ fn an_eviction_that_was_told_needs_no_record() {
     assert_eq!((got.phase.as_deref(), got.reason.as_deref(), got.message.as_deref()), (Some("Failed"), Some("Evicted"), Some("why")));
     // Who else marks a Pod deletes it, with its whole grace period.
     let marked = json!({"conditions": [{"type": "DisruptionTarget", "status": "True", "reason": "PreemptionByScheduler"}]});
-    pod.status = Some(serde_json::from_value(marked).unwrap());
+    pod.status = Some(piecework_codec::from_value(marked).unwrap());
     assert_eq!(join(Some(&pod), None, &Record::default(), at(2)).evicted, None);
 }
 

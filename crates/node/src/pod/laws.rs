@@ -95,7 +95,7 @@ impl World {
             (0..count).map(|index| container(format!("{prefix}{index}"), role)).collect::<Vec<_>>()
         };
         let init = [list("i", shape.init, Role::Init), list("s", shape.sidecars, Role::Sidecar)].concat();
-        let pod = serde_json::from_value(json!({
+        let pod = piecework_codec::from_value(json!({
             "metadata": {"name": "p", "namespace": "n", "uid": "u"},
             "spec": {"restartPolicy": policy, "containers": list("c", shape.containers, Role::App), "initContainers": init,
                      "activeDeadlineSeconds": deadline, "terminationGracePeriodSeconds": 30}

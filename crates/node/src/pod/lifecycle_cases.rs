@@ -254,7 +254,7 @@ fn a_failed_liveness_probe_ends_the_container_and_its_policy_decides_the_rest() 
 #[test]
 fn no_probe_ends_a_container_in_its_first_period() {
     let probe = json!({"tcpSocket": {"port": 1}, "periodSeconds": 5});
-    let container: Container = serde_json::from_value(json!({"name": "a", "startupProbe": probe, "readinessProbe": probe})).unwrap();
+    let container: Container = piecework_codec::from_value(json!({"name": "a", "startupProbe": probe, "readinessProbe": probe})).unwrap();
     let known = known(&["a"], vec![running("a", 0, 10)]);
     for (kind, now, counts) in [(ProbeKind::Startup, 14, false), (ProbeKind::Startup, 15, true), (ProbeKind::Readiness, 10, true)] {
         assert_eq!(super::probe::may_fail(&container, &known.containers["a"].attempts[&0], kind, at(now)), counts, "{kind:?} {now}");
@@ -264,7 +264,7 @@ fn no_probe_ends_a_container_in_its_first_period() {
 #[test]
 fn the_first_period_of_a_probe_follows_its_initial_delay() {
     let probe = json!({"tcpSocket": {"port": 1}, "periodSeconds": 5, "initialDelaySeconds": 20});
-    let container: Container = serde_json::from_value(json!({"name": "a", "livenessProbe": probe})).unwrap();
+    let container: Container = piecework_codec::from_value(json!({"name": "a", "livenessProbe": probe})).unwrap();
     let known = known(&["a"], vec![running("a", 0, 0)]);
     let counts = |now| super::probe::may_fail(&container, &known.containers["a"].attempts[&0], ProbeKind::Liveness, at(now));
     assert_eq!([20, 25].map(counts), [false, true]);
@@ -334,7 +334,7 @@ fn restart_rules_override_policies() {
         assert_eq!(got, wanted, "{policy} {extra} {code}");
     }
     // An init container that has succeeded is done, whatever its rules say of the code.
-    let container: Container = serde_json::from_value(json!({"name": "i", "restartPolicyRules": rule("NotIn", json!([1]))})).unwrap();
+    let container: Container = piecework_codec::from_value(json!({"name": "i", "restartPolicyRules": rule("NotIn", json!([1]))})).unwrap();
     let spec = PodSpec { restart_policy: Some("Never".into()), ..PodSpec::default() };
     let restarts = |role, code| Policy::of(&spec, role, &container).restarts(code);
     assert_eq!((restarts(Role::Init, 0), restarts(Role::Init, 2), restarts(Role::App, 0)), (false, true, true));

@@ -79,7 +79,7 @@ fn order(known: Option<&Value>, wanted: &Value) -> Option<Value> {
 }
 
 fn object(status: &PodStatus) -> Map {
-    match piecework_json::to_value(status) {
+    match piecework_codec::to_value(status) {
         Ok(Value::Object(fields)) => fields,
         _ => Map::new(),
     }

@@ -85,7 +85,7 @@ mod tests {
     fn limits_and_what_breaks_them() {
         let limited = |limit: &str| json!({"limits": {"ephemeral-storage": limit}});
         let pod = |a: serde_json::Value, b: serde_json::Value, empty_dir: serde_json::Value| -> Pod {
-            serde_json::from_value(json!({"spec": {"containers": [{"name": "a", "resources": a}, {"name": "b", "resources": b}],
+            piecework_codec::from_value(json!({"spec": {"containers": [{"name": "a", "resources": a}, {"name": "b", "resources": b}],
                 "volumes": [{"name": "v", "emptyDir": empty_dir}]}}))
             .unwrap()
         };
@@ -143,7 +143,7 @@ mod tests {
         ];
         for (init, app, side, wanted) in cases {
             let spec = json!({"initContainers": init, "containers": [container("app", "1Mi")]});
-            let pod: Pod = serde_json::from_value(json!({"spec": spec})).unwrap();
+            let pod: Pod = piecework_codec::from_value(json!({"spec": spec})).unwrap();
             let usage = Usage { containers: [("app".to_owned(), app << 20), ("side".to_owned(), side << 20)].into(), ..Usage::default() };
             assert_eq!(exceeded(&pod, &usage).as_deref(), wanted, "{init} {app} {side}");
         }

@@ -117,7 +117,7 @@ mod tests {
 
     fn pod(uid: &str, priority: i32, memory: &str) -> Pod {
         let resources = if memory.is_empty() { json!({}) } else { json!({"requests": {"memory": memory}}) };
-        serde_json::from_value(json!({"metadata": {"uid": uid},
+        piecework_codec::from_value(json!({"metadata": {"uid": uid},
             "spec": {"priority": priority, "containers": [{"name": "c", "resources": resources}, {"name": "d"}]}}))
         .unwrap()
     }
@@ -176,7 +176,7 @@ mod tests {
         let with = |pod: Pod, tolerations: Value| -> Pod {
             let mut value = serde_json::to_value(pod).unwrap();
             value["spec"]["tolerations"] = tolerations;
-            serde_json::from_value(value).unwrap()
+            piecework_codec::from_value(value).unwrap()
         };
         let best_effort = || pod("p", 0, "");
         let cases = [

@@ -56,7 +56,7 @@ mod tests {
             };
             let mut volumes: Vec<Value> = ["a", "b", "c", "unused"].map(|name| json!({"name": name, "configMap": {"name": name}})).into();
             volumes.push(json!({"name": "empty", "emptyDir": {}}));
-            let spec: PodSpec = serde_json::from_value(json!({
+            let spec: PodSpec = piecework_codec::from_value(json!({
                 "initContainers": init.iter().map(container).collect::<Vec<_>>(),
                 "containers": others.iter().map(container).collect::<Vec<_>>(),
                 "volumes": volumes,

@@ -105,14 +105,14 @@ mod tests {
 
     /// What a Pod gets that mounts `s` of the claim `n/c`.
     fn planned(found: Result<Value, &str>, read_only: bool) -> Result<Plan, Unmade> {
-        let pod: Pod = serde_json::from_value(json!({"metadata": {"namespace": "n"}, "spec": {
+        let pod: Pod = piecework_codec::from_value(json!({"metadata": {"namespace": "n"}, "spec": {
             "containers": [{"name": "a", "volumeMounts": [{"name": "v", "mountPath": "/m", "subPath": "s"}]}],
             "volumes": [{"name": "v", "persistentVolumeClaim": {"claimName": "c", "readOnly": read_only}}],
             "securityContext": {"fsGroup": 7, "fsGroupChangePolicy": "OnRootMismatch"},
         }}))
         .unwrap();
-        let found = found.map(|volume| serde_json::from_value(volume).unwrap()).map_err(str::to_owned);
-        let node = serde_json::from_value(json!({"metadata": {"name": "one", "labels": {"disk": "one"}}})).unwrap();
+        let found = found.map(|volume| piecework_codec::from_value(volume).unwrap()).map_err(str::to_owned);
+        let node = piecework_codec::from_value(json!({"metadata": {"name": "one", "labels": {"disk": "one"}}})).unwrap();
         let sources = Sources { volumes: [("c".to_owned(), found)].into(), node, ..Sources::default() };
         let from = Origin { pod: &pod, facts: &NodeFacts::default(), sources: &sources, taken: Taken::default() };
         let places = Places { volumes: "/vol".into(), files: "/files".into(), written: Default::default() };
@@ -193,8 +193,8 @@ mod tests {
             for (field, value) in [("namespace", "n"), ("name", "c"), ("uid", "1")] {
                 claim["metadata"][field] = json!(value);
             }
-            let claim: PersistentVolumeClaim = serde_json::from_value(claim).unwrap();
-            let volume = serde_json::from_value(json!({"metadata": {"name": "pv"}, "spec": {"claimRef": reference}})).unwrap();
+            let claim: PersistentVolumeClaim = piecework_codec::from_value(claim).unwrap();
+            let volume = piecework_codec::from_value(json!({"metadata": {"name": "pv"}, "spec": {"claimRef": reference}})).unwrap();
             let why = volume_name(&claim).and_then(|name| {
                 assert_eq!(name, "pv");
                 bound(&claim, volume)

@@ -159,7 +159,7 @@ mod tests {
                 "metadata": {"annotations": {"container.apparmor.security.beta.kubernetes.io/c": annotation}},
                 "spec": {"securityContext": context(of_pod), "containers": [{"name": "c", "securityContext": context(of_container)}]},
             });
-            let pod: Pod = serde_json::from_value(pod).unwrap();
+            let pod: Pod = piecework_codec::from_value(pod).unwrap();
             assert_eq!(disables_app_armor(&pod, &pod.spec.as_ref().unwrap().containers[0]), disabled, "{pod:?}");
         }
     }

@@ -202,7 +202,7 @@ mod tests {
     const HOST: &str = "nameserver 192.0.2.1\nsearch corp.example\noptions timeout:3\n";
 
     fn pod(spec: Value) -> Pod {
-        serde_json::from_value(json!({"metadata": {"name": "p", "namespace": "ns"}, "spec": spec})).unwrap()
+        piecework_codec::from_value(json!({"metadata": {"name": "p", "namespace": "ns"}, "spec": spec})).unwrap()
     }
 
     #[test]

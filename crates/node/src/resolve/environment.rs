@@ -193,7 +193,7 @@ mod tests {
     fn run_with(container: Value, image: &[&str], links: &[Link]) -> Result<Vec<(String, String)>, ConfigError> {
         let mut container = container;
         container["name"] = json!("main");
-        let pod: Pod = serde_json::from_value(json!({
+        let pod: Pod = piecework_codec::from_value(json!({
             "metadata": {"name": "p", "namespace": "n", "uid": "u", "labels": {"app": "x"}, "annotations": {"a/b": "note"}},
             "spec": {"nodeName": "node-1", "serviceAccountName": "default", "containers": [container]}
         }))

@@ -50,7 +50,7 @@ mod tests {
         let mut asked = asked;
         asked["name"] = asked.get("name").cloned().unwrap_or(json!("own"));
         asked["mountPath"] = asked.get("mountPath").cloned().unwrap_or(json!("/m"));
-        let spec: PodSpec = serde_json::from_value(json!({
+        let spec: PodSpec = piecework_codec::from_value(json!({
             "containers": [{"name": "a", "volumeMounts": [asked], "securityContext": {"privileged": privileged}}],
             "volumes": [{"name": "own", "emptyDir": {}}, {"name": "host", "hostPath": {"path": "/x"}}]
         }))

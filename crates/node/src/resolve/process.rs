@@ -87,7 +87,7 @@ mod tests {
     fn container(value: Value) -> Container {
         let mut value = value;
         value["name"] = json!("main");
-        serde_json::from_value(value).unwrap()
+        piecework_codec::from_value(value).unwrap()
     }
 
     #[test]
@@ -147,7 +147,7 @@ mod tests {
             (json!({"runAsNonRoot": true}), json!({"runAsNonRoot": false}), "", Ok("0")),
         ];
         for (pod, own, image, wanted) in cases {
-            let spec: PodSpec = serde_json::from_value(json!({"containers": [], "securityContext": pod})).unwrap();
+            let spec: PodSpec = piecework_codec::from_value(json!({"containers": [], "securityContext": pod})).unwrap();
             let image = ImageConfig { user: image.into(), ..ImageConfig::default() };
             let got = user("p_n(u)", &spec, &container(json!({"securityContext": own})), &image);
             match wanted {

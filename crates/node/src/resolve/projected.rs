@@ -145,7 +145,7 @@ mod tests {
     use super::*;
 
     fn run(volume: Value) -> Result<String, ConfigError> {
-        let pod: Pod = serde_json::from_value(json!({
+        let pod: Pod = piecework_codec::from_value(json!({
             "metadata": {"name": "p", "namespace": "n", "labels": {"b": "2", "a": "say \"1\""},
                          "annotations": {"note": "it's\tnai\u{308}f\\\u{1b}\n"}},
             "spec": {"containers": [{"name": "c", "resources": {"limits": {"cpu": "1500m"}}}]},
@@ -181,7 +181,7 @@ mod tests {
         ];
         for (context, own, mode, owner) in cases {
             let containers = own.map(|own| json!({"name": "c", "securityContext": own}));
-            let pod: Pod = serde_json::from_value(json!({"spec": {"securityContext": context, "containers": containers}})).unwrap();
+            let pod: Pod = piecework_codec::from_value(json!({"spec": {"securityContext": context, "containers": containers}})).unwrap();
             let sources = Sources { tokens: [(("v".to_owned(), "t".to_owned()), b"jwt".to_vec())].into(), ..Sources::default() };
             let from = Origin { pod: &pod, facts: &NodeFacts::default(), sources: &sources, taken: Taken::default() };
             let source = serde_json::from_value(json!({"sources": [{"serviceAccountToken": {"path": "t"}}]})).unwrap();

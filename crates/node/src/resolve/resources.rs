@@ -218,7 +218,7 @@ mod tests {
     use super::*;
 
     fn pod(containers: serde_json::Value) -> PodSpec {
-        serde_json::from_value(json!({"containers": containers})).unwrap()
+        piecework_codec::from_value(json!({"containers": containers})).unwrap()
     }
 
     #[test]
@@ -279,10 +279,10 @@ mod tests {
             (json!([sidecar]), json!([container("a", "1Mi"), container("b", "1Mi")]), 4),
         ];
         for (init, containers, wanted) in cases {
-            let spec: PodSpec = serde_json::from_value(json!({"initContainers": init, "containers": containers})).unwrap();
+            let spec: PodSpec = piecework_codec::from_value(json!({"initContainers": init, "containers": containers})).unwrap();
             assert_eq!(pod_resources(&spec).memory_limit_bytes, Some(wanted << 20), "{spec:?}");
         }
-        let spec: PodSpec = serde_json::from_value(json!({"initContainers": [{"name": "s", "restartPolicy": "Always"}],
+        let spec: PodSpec = piecework_codec::from_value(json!({"initContainers": [{"name": "s", "restartPolicy": "Always"}],
             "containers": [{"name": "a", "resources": {"requests": {"memory": "512Mi"}}}]}))
         .unwrap();
         let of = |container: &Container| container_resources(&spec, container, 1 << 30).unwrap().oom_score_adj;

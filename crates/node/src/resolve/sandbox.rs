@@ -77,7 +77,7 @@ mod tests {
         ];
         for (policy, rules, init, wanted) in cases {
             let containers = json!([{"name": "a", "restartPolicyRules": rules}]);
-            let pod = serde_json::from_value(json!({"spec": {"restartPolicy": policy, "containers": containers, "initContainers": init}}));
+            let pod = piecework_codec::from_value(json!({"spec": {"restartPolicy": policy, "containers": containers, "initContainers": init}}));
             assert_eq!(sandbox_spec(&pod.unwrap(), None, "").unwrap().share_memory, wanted, "{policy} {containers} {init}");
         }
     }

@@ -14,7 +14,7 @@ pub fn unsupported_field(pod: &Pod) -> Option<String> {
     if let Some(index) = spec.volumes.iter().flatten().position(unknown) {
         return Some(format!("spec.volumes[{index}]"));
     }
-    let spec = piecework_json::to_value(spec).unwrap_or_default();
+    let spec = piecework_codec::to_value(spec).unwrap_or_default();
     supported::refusals_of_pod(&spec).into_iter().next().map(|refusal| refusal.path)
 }
 
@@ -38,7 +38,7 @@ mod tests {
             (json!({"containers": [], "volumes": [{"name": "v", "ofTheFuture": {}}]}), Some("spec.volumes[0]")),
         ];
         for (spec, wanted) in cases {
-            let pod: Pod = serde_json::from_value(json!({"spec": spec})).unwrap();
+            let pod: Pod = piecework_codec::from_value(json!({"spec": spec})).unwrap();
             assert_eq!(unsupported_field(&pod).as_deref(), wanted, "{spec}");
         }
     }

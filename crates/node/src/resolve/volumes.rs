@@ -354,7 +354,7 @@ mod tests {
     fn run_at(path: &str, volume: Value) -> Result<Plan, Unmade> {
         let mut volume = volume;
         volume["name"] = json!("v");
-        let spec: PodSpec = serde_json::from_value(
+        let spec: PodSpec = piecework_codec::from_value(
             json!({"containers": [{"name": "a", "volumeMounts": [{"name": "v", "mountPath": path}]}], "volumes": [volume]}),
         )
         .unwrap();
@@ -416,7 +416,7 @@ mod tests {
 
     #[test]
     fn what_was_written_outlives_its_source() {
-        let spec: PodSpec = serde_json::from_value(json!({
+        let spec: PodSpec = piecework_codec::from_value(json!({
             "containers": [{"name": "a", "volumeMounts": [{"name": "v", "mountPath": "/m"}]}],
             "volumes": [{"name": "v", "configMap": {"name": "gone"}}],
         }))
@@ -440,7 +440,7 @@ mod tests {
         for (volumes, mounts, made) in [(1, 1100, Some(1)), (100, 2, Some(100)), (1100, 1, None)] {
             let named = |number: usize| json!({"name": format!("v{number}"), "secret": {"secretName": "s"}});
             let mount = |number: usize| json!({"name": format!("v{}", number % volumes), "mountPath": format!("/m{number}")});
-            let spec: PodSpec = serde_json::from_value(json!({
+            let spec: PodSpec = piecework_codec::from_value(json!({
                 "containers": [{"name": "a", "volumeMounts": (0..volumes * mounts).map(mount).collect::<Vec<_>>()}],
                 "volumes": (0..volumes).map(named).collect::<Vec<_>>(),
             }))
@@ -478,7 +478,7 @@ mod tests {
             (json!({"medium": "Memory", "sizeLimit": "0"}), json!({}), 0o777, Some(1 << 30)),
         ];
         for (source, resources, mode, memory) in cases {
-            let spec: PodSpec = serde_json::from_value(json!({
+            let spec: PodSpec = piecework_codec::from_value(json!({
                 "containers": [{"name": "a", "resources": resources, "volumeMounts": [{"name": "v", "mountPath": "/m"}]}],
                 "volumes": [{"name": "v", "emptyDir": source}], "securityContext": {"fsGroup": 7}
             }))

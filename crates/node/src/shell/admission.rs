@@ -98,7 +98,7 @@ mod tests {
 
     fn pod(cpu: &str, memory: &str, phase: &str) -> Pod {
         let requests = json!({"requests": {"cpu": cpu, "memory": memory}});
-        serde_json::from_value(json!({"spec": {"containers": [{"name": "c", "resources": requests}]}, "status": {"phase": phase}})).unwrap()
+        piecework_codec::from_value(json!({"spec": {"containers": [{"name": "c", "resources": requests}]}, "status": {"phase": phase}})).unwrap()
     }
 
     #[test]
@@ -130,7 +130,7 @@ mod tests {
     fn a_port_is_given_once() {
         let pod = |port: &Value, of_network: bool| -> Pod {
             let containers = json!([{"name": "c", "ports": [port]}]);
-            serde_json::from_value(json!({"spec": {"containers": containers, "hostNetwork": of_network}})).unwrap()
+            piecework_codec::from_value(json!({"spec": {"containers": containers, "hostNetwork": of_network}})).unwrap()
         };
         let plain = json!({"containerPort": 80, "hostPort": 8080});
         // Port of the second Pod, whether it is on the machine's network, whether it gets the port.

@@ -4,7 +4,7 @@
 //! name).
 
 use k8s_openapi::api::core::v1::{Pod, PodStatus};
-use kube::Api;
+use piecework_client::Api;
 use kube::api::{DeleteParams, Preconditions};
 use piecework_client::metadata_only;
 use piecework_client::patch::Patch;

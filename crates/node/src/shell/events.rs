@@ -80,7 +80,7 @@ mod tests {
     fn why_a_container_is_ended() {
         let pod = |policy: &str| -> Pod {
             let init = json!([{"name": "side", "restartPolicy": "Always"}]);
-            serde_json::from_value(json!({"spec": {"restartPolicy": policy, "initContainers": init, "containers": [{"name": "app"}]}}))
+            piecework_codec::from_value(json!({"spec": {"restartPolicy": policy, "initContainers": init, "containers": [{"name": "app"}]}}))
                 .unwrap()
         };
         let cases = [

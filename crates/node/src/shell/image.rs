@@ -8,7 +8,7 @@
 use std::collections::BTreeSet;
 
 use k8s_openapi::api::core::v1::{Container, Pod, Secret};
-use kube::Api;
+use piecework_client::Api;
 use piecework_client::path::find;
 use piecework_images::credentials::Keyring;
 use piecework_images::{Error, Image};

@@ -5,7 +5,7 @@
 //! is read now.
 
 use k8s_openapi::api::core::v1::{Node, Pod};
-use kube::Api;
+use piecework_client::Api;
 use piecework_api::affinity;
 
 use super::context::Context;

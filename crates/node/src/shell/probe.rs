@@ -131,7 +131,7 @@ mod tests {
     #[test]
     fn late_answers_in_upstreams_words() {
         let container: Container =
-            serde_json::from_value(json!({"name": "c", "env": [{"name": "F", "value": "/f"}, {"name": "P", "valueFrom": {}}]})).unwrap();
+            piecework_codec::from_value(json!({"name": "c", "env": [{"name": "F", "value": "/f"}, {"name": "P", "valueFrom": {}}]})).unwrap();
         let endpoint = Endpoint { container: &container, id: "i", address: "10.0.0.9" };
         let cases = [
             (json!({"exec": {"command": ["cat", "$(F)", "$(P)", "$(Q)"]}}), "command timed out: \"cat /f  $(Q)\" timed out after 2s"),

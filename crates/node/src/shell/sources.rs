@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use k8s_openapi::api::authentication::v1::{BoundObjectReference, TokenRequest, TokenRequestSpec};
 use k8s_openapi::api::core::v1::{ConfigMap, Node, PersistentVolume, PersistentVolumeClaim, Pod, Secret, ServiceAccount};
-use kube::Api;
+use piecework_client::Api;
 use kube::api::PostParams;
 use piecework_api::volume_binding::{not_made_for, own_claim_name};
 use piecework_client::path::find;

@@ -215,7 +215,7 @@ mod tests {
             let preparations = [("v".to_owned(), Preparation::Files { path: self.volume(uid), files, group: None })];
             let directory = self.root.path().join(uid);
             let volumes = PodVolumes::new(directory.exists());
-            let token = TokenVolume::of(&serde_json::from_value(pod).unwrap(), &preparations).map(|token| (&self.spares, token));
+            let token = TokenVolume::of(&piecework_codec::from_value(pod).unwrap(), &preparations).map(|token| (&self.spares, token));
             volumes.make(&self.spares.memory, &directory, &preparations, token).unwrap();
             assert_eq!([TOKEN, "ca.crt"].map(|name| fs::read_to_string(self.volume(uid).join(name)).unwrap()), [uid, authority]);
             volumes

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::{ConfigMap, Event, Node, PersistentVolume, PersistentVolumeClaim, Pod, Secret};
-use kube::Api;
+use piecework_client::Api;
 use kube::api::{DeleteParams, ListParams, LogParams, Patch, PatchParams, PostParams};
 use piecework_apiserver::pki::Pki;
 use piecework_apiserver::{ApiServer, Identity};
@@ -101,7 +101,7 @@ impl House {
         if spec["containers"].is_null() {
             spec["containers"] = json!([{"name": "main", "image": "busybox", "command": ["true"]}]);
         }
-        let pod = serde_json::from_value(json!({"metadata": {"name": name}, "spec": spec})).unwrap();
+        let pod = piecework_codec::from_value(json!({"metadata": {"name": name}, "spec": spec})).unwrap();
         self.api().create(&PostParams::default(), &pod).await.unwrap()
     }
 
@@ -144,7 +144,7 @@ impl House {
 
     /// With one key, `k`.
     async fn create_config_map(&self, name: &str) {
-        let map = serde_json::from_value(json!({"metadata": {"name": name}, "data": {"k": "v"}})).unwrap();
+        let map = piecework_codec::from_value(json!({"metadata": {"name": name}, "data": {"k": "v"}})).unwrap();
         self.config_maps().create(&PostParams::default(), &map).await.unwrap();
     }
 
@@ -443,7 +443,7 @@ async fn what_is_missing_is_named_and_waited_for() {
     house.until("invalid", is("Succeeded")).await;
     // A restart of the agent tries at once what waited.
     house.stop_agent().await;
-    let secret: Secret = serde_json::from_value(json!({"metadata": {"name": "s"}, "stringData": {"k": "v"}})).unwrap();
+    let secret: Secret = piecework_codec::from_value(json!({"metadata": {"name": "s"}, "stringData": {"k": "v"}})).unwrap();
     Api::<Secret>::namespaced(house.client.clone(), NAMESPACE).create(&PostParams::default(), &secret).await.unwrap();
     house.runtime.script_default(Behaviour::runs());
     house.start_agent();
@@ -530,9 +530,9 @@ async fn a_claim_gives_only_a_volume_that_is_bound_to_it() {
         "capacity": size, "accessModes": modes, "hostPath": {"path": house.directory.path().join("payroll")},
         "claimRef": {"namespace": "other", "name": "data", "uid": "1"},
     }});
-    volumes.create(&PostParams::default(), &serde_json::from_value(volume).unwrap()).await.unwrap();
+    volumes.create(&PostParams::default(), &piecework_codec::from_value(volume).unwrap()).await.unwrap();
     let spec = json!({"accessModes": modes, "resources": {"requests": size}, "volumeName": "payroll"});
-    let claim = serde_json::from_value(json!({"metadata": {"name": "mine"}, "spec": spec})).unwrap();
+    let claim = piecework_codec::from_value(json!({"metadata": {"name": "mine"}, "spec": spec})).unwrap();
     let claim = claims.create(&PostParams::default(), &claim).await.unwrap();
     house.start_agent();
     let container = json!({"name": "main", "image": "busybox", "volumeMounts": [{"name": "v", "mountPath": "/v"}]});

@@ -261,7 +261,7 @@ mod tests {
     fn runs_that_the_status_calls_ended() {
         let ended = |id: &str| json!({"terminated": {"exitCode": 0, "containerID": format!("piecework://{id}")}});
         let status = |name: &str, state: Value, last: Value| json!({"name": name, "image": "", "imageID": "", "ready": false, "restartCount": 0, "state": state, "lastState": last});
-        let pod: Pod = serde_json::from_value(json!({"status": {
+        let pod: Pod = piecework_codec::from_value(json!({"status": {
             "initContainerStatuses": [status("i", ended("u_i_0"), json!({}))],
             "containerStatuses": [status("a", json!({"running": {}}), ended("u_a_0"))],
         }}))

@@ -24,7 +24,7 @@ pub fn cron_job(schedule: &str, more: Value, status: Value) -> CronJob {
     for (key, value) in more.as_object().unwrap() {
         spec[key] = value.clone();
     }
-    serde_json::from_value(json!({"metadata": {"name": "hello", "namespace": "ns", "uid": "cron-uid", "resourceVersion": "5",
+    piecework_codec::from_value(json!({"metadata": {"name": "hello", "namespace": "ns", "uid": "cron-uid", "resourceVersion": "5",
         "creationTimestamp": "2026-11-23T12:00:00Z"}, "spec": spec, "status": status}))
     .unwrap()
 }
@@ -43,7 +43,7 @@ pub fn job(name: &str, started: Option<&str>, ended: Option<(&str, &str)>) -> Ar
     }
     let owner = json!({"apiVersion": "batch/v1", "kind": "CronJob", "name": "hello", "uid": "cron-uid", "controller": true});
     Arc::new(
-        serde_json::from_value(
+        piecework_codec::from_value(
             json!({"metadata": {"name": name, "namespace": "ns", "uid": format!("{name}-uid"), "ownerReferences": [owner]},
             "spec": {"template": {}}, "status": status}),
         )

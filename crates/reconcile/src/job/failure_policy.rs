@@ -116,7 +116,7 @@ mod tests {
                 Verdict::FailJob("Pod ns/p has condition DisruptionTarget matching FailJob rule at index 0".into()),
             ),
         ];
-        let pod: Pod = serde_json::from_value(json!({"metadata": {"name": "p", "namespace": "ns"}, "status": {"phase": "Failed",
+        let pod: Pod = piecework_codec::from_value(json!({"metadata": {"name": "p", "namespace": "ns"}, "status": {"phase": "Failed",
             "conditions": [{"type": "Ready", "status": "False"}, {"type": "DisruptionTarget", "status": "True"}],
             "containerStatuses": [
                 {"name": "side", "image": "", "imageID": "", "ready": false, "restartCount": 0, "state": {"terminated": {"exitCode": 0}}},
@@ -133,7 +133,7 @@ mod tests {
     fn a_container_name_restricts_the_rule() {
         let rule =
             |name: &str| json!({"rules": [{"action": "Ignore", "onExitCodes": {"containerName": name, "operator": "In", "values": [1]}}]});
-        let pod: Pod = serde_json::from_value(json!({"status": {"initContainerStatuses": [
+        let pod: Pod = piecework_codec::from_value(json!({"status": {"initContainerStatuses": [
             {"name": "prepare", "image": "", "imageID": "", "ready": false, "restartCount": 0, "state": {"terminated": {"exitCode": 1}}}]}}))
         .unwrap();
         for (name, expected) in [("prepare", Verdict::Ignore), ("main", Verdict::Count)] {

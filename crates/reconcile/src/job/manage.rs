@@ -115,7 +115,7 @@ fn at_once(spec: &JobSpec, missing: usize) -> usize {
     if missing <= 1 {
         return missing;
     }
-    let bytes = serde_json::to_vec(&spec.template).map_or(1, |json| json.len());
+    let bytes = piecework_codec::Codec::to_json(&spec.template).map_or(1, |json| json.len());
     missing.min((TEMPLATE_BYTES_PER_SYNC / bytes).clamp(1, PODS_PER_SYNC))
 }
 

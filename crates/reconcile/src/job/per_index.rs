@@ -148,7 +148,7 @@ mod tests {
     use serde_json::json;
 
     fn pod(counted: &str, ignored: &str, code: i32) -> Pod {
-        serde_json::from_value(json!({"metadata": {"annotations": {FAILURE_COUNT: counted, IGNORED_FAILURE_COUNT: ignored}}, "status": {"phase": "Failed",
+        piecework_codec::from_value(json!({"metadata": {"annotations": {FAILURE_COUNT: counted, IGNORED_FAILURE_COUNT: ignored}}, "status": {"phase": "Failed",
             "containerStatuses": [{"name": "c", "image": "", "imageID": "", "ready": false, "restartCount": 0, "state": {"terminated": {"exitCode": code}}}]}}))
         .unwrap()
     }
@@ -184,7 +184,7 @@ mod tests {
         let at = |second: i64| Timestamp::from_second(second).unwrap();
         let ended = |second: i64| -> Pod {
             let state = json!({"terminated": {"exitCode": 1, "finishedAt": at(second).to_string()}});
-            serde_json::from_value(json!({"metadata": {"creationTimestamp": at(100).to_string()}, "status": {"phase": "Failed",
+            piecework_codec::from_value(json!({"metadata": {"creationTimestamp": at(100).to_string()}, "status": {"phase": "Failed",
                 "containerStatuses": [{"name": "c", "image": "", "imageID": "", "ready": false, "restartCount": 0, "state": state}]}}))
             .unwrap()
         };

@@ -111,7 +111,7 @@ mod tests {
             let ready: Value = json!({"type": "Ready", "status": "False", "lastTransitionTime": "2026-01-01T00:00:59Z"});
             let pod = json!({"spec": {"containers": [], "initContainers": names},
                 "status": {"conditions": [ready], "containerStatuses": main, "initContainerStatuses": init}});
-            let pod: Pod = serde_json::from_value(pod).unwrap();
+            let pod: Pod = piecework_codec::from_value(pod).unwrap();
             assert_eq!(finish_time(&pod).to_string(), format!("2026-01-01T00:00:{second:02}Z"), "{main} {init}");
         }
     }

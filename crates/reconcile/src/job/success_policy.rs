@@ -53,7 +53,7 @@ mod tests {
         ];
         for (rules, completed, expected) in rows {
             let spec: JobSpec =
-                serde_json::from_value(json!({"completionMode": "Indexed", "completions": 6, "successPolicy": {"rules": rules},
+                piecework_codec::from_value(json!({"completionMode": "Indexed", "completions": 6, "successPolicy": {"rules": rules},
                 "template": {}}))
                 .unwrap();
             let mut progress = Progress::stored(&spec, &Default::default()).unwrap();

@@ -45,7 +45,7 @@ mod tests {
             let template = json!({"metadata": {"labels": {"a": "b"}}, "spec": {"storageClassName": "fast"}});
             let volumes = json!([{"name": "x", "emptyDir": {}}, {"name": "scratch", "ephemeral": {"volumeClaimTemplate": template}}]);
             let metadata = json!({"name": "p", "namespace": "n", "uid": uid});
-            serde_json::from_value(
+            piecework_codec::from_value(
                 json!({"metadata": metadata, "spec": {"containers": [], "volumes": volumes}, "status": {"phase": phase}}),
             )
             .unwrap()

@@ -149,7 +149,7 @@ fn unbound(claim: &PersistentVolumeClaim, of: ObjectRef, usage: &Usage, world: &
 
 /// The class that a claim gets which was made when there was no default (upstream does the same since 1.28).
 fn default_class(world: &World<'_>) -> Option<String> {
-    let classes: Vec<_> = world.classes.iter().filter_map(|class| piecework_json::to_value(&**class).ok()).collect();
+    let classes: Vec<_> = world.classes.iter().filter_map(|class| piecework_codec::to_value(&**class).ok()).collect();
     let mut claim = piecework_json::json!({"spec": {}});
     storage_class::complete(&classes.iter().collect::<Vec<_>>(), &mut claim);
     claim["spec"]["storageClassName"].as_str().map(str::to_owned)

@@ -56,14 +56,14 @@ impl Cluster {
         for _ in 0..20 {
             let typed = |list: &[Value]| list.to_vec();
             let claims: Vec<Arc<PersistentVolumeClaim>> =
-                typed(&self.claims).into_iter().map(|value| Arc::new(serde_json::from_value(value).unwrap())).collect();
+                typed(&self.claims).into_iter().map(|value| Arc::new(piecework_codec::from_value(value).unwrap())).collect();
             let volumes: Vec<Arc<PersistentVolume>> =
-                typed(&self.volumes).into_iter().map(|value| Arc::new(serde_json::from_value(value).unwrap())).collect();
+                typed(&self.volumes).into_iter().map(|value| Arc::new(piecework_codec::from_value(value).unwrap())).collect();
             let classes: Vec<Arc<StorageClass>> =
-                typed(&self.classes).into_iter().map(|value| Arc::new(serde_json::from_value(value).unwrap())).collect();
+                typed(&self.classes).into_iter().map(|value| Arc::new(piecework_codec::from_value(value).unwrap())).collect();
             let node = |name: &str| {
                 let node = json!({"metadata": {"name": name, "labels": {"kubernetes.io/hostname": name}}});
-                Arc::new(serde_json::from_value(node).unwrap())
+                Arc::new(piecework_codec::from_value(node).unwrap())
             };
             let nodes: [Arc<Node>; 2] = [node("a"), node("b")];
             let world = World { claims: &claims, volumes: &volumes, classes: &classes, nodes: &nodes, host: Some("b"), usage: &self.usage };
@@ -318,7 +318,7 @@ fn what_the_scheduler_set_aside_is_bound() {
     };
     for (claim, volume) in [(0, 1), (1, 0)] {
         let (of, seen) = (cluster.claims[claim].clone(), cluster.volumes[volume].clone());
-        let patch = reservation(&serde_json::from_value(of).unwrap(), &serde_json::from_value(seen).unwrap(), true);
+        let patch = reservation(&piecework_codec::from_value(of).unwrap(), &piecework_codec::from_value(seen).unwrap(), true);
         merge(&mut cluster.volumes[volume], &patch);
     }
     // The scheduler has not come to say on which node.

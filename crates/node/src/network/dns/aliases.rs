@@ -73,7 +73,7 @@ mod tests {
     fn follow(name: &str, kind: RecordType) -> Chain {
         let alias = |name: &str, target: &str| {
             let spec = json!({"type": "ExternalName", "externalName": target});
-            std::sync::Arc::new(serde_json::from_value(json!({"metadata": {"name": name, "namespace": "n"}, "spec": spec})).unwrap())
+            std::sync::Arc::new(piecework_codec::from_value(json!({"metadata": {"name": name, "namespace": "n"}, "spec": spec})).unwrap())
         };
         let all = [
             alias("api", "kubernetes.default.svc.cluster.local"),

@@ -69,7 +69,7 @@ mod tests {
     #[test]
     fn ports_by_number_and_name() {
         let container: Container =
-            serde_json::from_value(serde_json::json!({"name": "c", "ports": [{"name": "web", "containerPort": 8080}]})).unwrap();
+            piecework_codec::from_value(serde_json::json!({"name": "c", "ports": [{"name": "web", "containerPort": 8080}]})).unwrap();
         let cases = [
             (IntOrString::Int(80), Some(80)),
             (IntOrString::String("web".into()), Some(8080)),

@@ -4,7 +4,7 @@
 use proptest::prelude::*;
 use serde_json::Value as Model;
 
-use crate::{Excerpt, Map, Value, fields_of, from_usual, from_value, json, to_value};
+use crate::{Map, Projection, Value, fields_of, from_slice_strict, from_value, json, to_value};
 
 /// Few enough to meet again, more than a list holds; with and without an allocation.
 fn name() -> impl Strategy<Value = String> {
@@ -44,20 +44,22 @@ fn damaged() -> impl Strategy<Value = String> {
 
 proptest! {
     #[test]
-    fn usual_text_is_read_and_written_without_serde(model in model()) {
+    fn compact_text_round_trips(model in model()) {
         let (text, mut written) = (model.to_string(), Vec::new());
-        from_usual(text.as_bytes()).unwrap().write(&mut written);
+        from_slice_strict(text.as_bytes()).unwrap().write(&mut written);
         prop_assert_eq!(written, text.as_bytes());
         let fields = model.as_object().into_iter().flatten().map(|(name, value)| (name.as_str(), value.to_string()));
         prop_assert!(fields_of(&text).map(|(name, value)| (name, value.to_owned())).eq(fields));
-        prop_assert_eq!(Excerpt::AllBut(&[]).of(&text), Some(text));
+        prop_assert_eq!(Projection::AllBut(&[]).apply(&text), Some(text));
     }
 
     #[test]
-    fn other_text_is_read_as_by_serde_or_not_at_all(text in damaged()) {
-        let model = serde_json::from_str::<Value>(&text).ok();
-        prop_assert!(from_usual(text.as_bytes()).is_none_or(|value| Some(value) == model));
-        prop_assert!(Excerpt::AllBut(&[]).of(&text).is_none_or(|excerpt| serde_json::from_str(&excerpt).ok() == model));
+    fn damaged_text_parses_like_serde_json(text in damaged()) {
+        let model = serde_json::from_str::<Model>(&text).ok().map(Value::from);
+        prop_assert!(from_slice_strict(text.as_bytes()).is_none_or(|value| Some(value) == model));
+        let document = format!(r#"{{"field":{text}}}"#);
+        let projected = Projection::AllBut(&[]).apply(&document).and_then(|text| text.parse::<Model>().ok());
+        prop_assert_eq!(projected, document.parse::<Model>().ok());
     }
 
     #[test]
@@ -122,11 +124,10 @@ fn literals_and_pointers() {
 }
 
 #[test]
-fn what_is_unusual() {
+fn strict_parsing_rejects_duplicates_and_invalid_json() {
     let deep = "[".repeat(100_000);
     for text in [
         r#"{"a":1,"b":2,"\u0061":3}"#,
-        r#"{"a": 1}"#,
         r#"{"a":1,}"#,
         "[1,]",
         "01",
@@ -139,29 +140,29 @@ fn what_is_unusual() {
         "",
         &deep,
     ] {
-        assert_eq!(from_usual(text.as_bytes()), None, "{text}");
+        assert_eq!(from_slice_strict(text.as_bytes()), None, "{text}");
     }
-    assert_eq!(from_usual(b"{\"b\":1,\"a\":2}\n"), Some(json!({"a": 0, "b": 1, "a": 2})));
+    assert_eq!(from_slice_strict(b"{\"b\":1,\"a\":2}\n"), Some(json!({"a": 0, "b": 1, "a": 2})));
 }
 
 #[test]
-fn excerpts() {
-    use Excerpt::{All, AllBut, Nothing, Only};
-    const WANTED: Excerpt = AllBut(&[("a", Nothing), ("b", Only(&[("c", All)]))]);
+fn projections() {
+    use Projection::{All, AllBut, Nothing, Only};
+    const WANTED: Projection = AllBut(&[("a", Nothing), ("b", Only(&[("c", All)]))]);
     let rows = [
         (r#"{"a":{"x":["}\"]"]},"z":{"a":1}}"#, Some(r#"{"z":{"a":1}}"#)),
-        (r#"{"b":[{"c":[1],"d":2},{"d":3},null,[{"d":4}]],"a":1}"#, Some(r#"{"b":[{"c":[1]},{},null,[{"d":4}]]}"#)),
+        (r#"{"b":[{"c":[1],"d":2},{"d":3},null,[{"d":4}]],"a":1}"#, Some(r#"{"b":[{"c":[1]},{},null,[{}]]}"#)),
         (r#"{"b":[],"z":","}"#, Some(r#"{"b":[],"z":","}"#)),
         (r#"{"a":[{"x":1}],"y":{"a":[1]},"z":2}"#, Some(r#"{"y":{"a":[1]},"z":2}"#)),
         (r#"{"a":["],","x","]},\"x"],"z":2}"#, Some(r#"{"z":2}"#)),
         (r#"{"a":["],\"x",[1],"x"],"z":2}"#, Some(r#"{"z":2}"#)),
         (r#"{"a":[[1],"x"],"z":2}"#, Some(r#"{"z":2}"#)),
-        (r#"{"b": {"d":1}}"#, None),
-        (r#"{"b":{"\u0063":1}}"#, None),
+        (r#"{"b": {"d":1}}"#, Some(r#"{"b":{}}"#)),
+        (r#"{"b":{"\u0063":1}}"#, Some(r#"{"b":{"c":1}}"#)),
         (r#"{"a":{"#, None),
         (r#"{"a":1},"more":{}"#, None),
     ];
-    for (text, excerpt) in rows {
-        assert_eq!(WANTED.of(text).as_deref(), excerpt, "{text}");
+    for (text, projection) in rows {
+        assert_eq!(WANTED.apply(text).as_deref(), projection, "{text}");
     }
 }
