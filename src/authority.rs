@@ -6,7 +6,7 @@ use std::fmt;
 
 use piecework_api::certificates::Request;
 use piecework_apiserver::pki::Pki;
-use piecework_controllers::certificates::Authority;
+use piecework_controllers::certificates::{Authority, SignError};
 
 /// Signs with the authority of this server's data directory.
 pub struct OwnAuthority {
@@ -22,8 +22,8 @@ impl fmt::Debug for OwnAuthority {
 }
 
 impl Authority for OwnAuthority {
-    fn sign(&self, request: &Request, usages: &[String], seconds: Option<i64>) -> Result<String, String> {
-        self.pki.sign_request(request, usages, seconds).map_err(|error| error.to_string())
+    fn sign(&self, request: &Request, usages: &[String], seconds: Option<i64>) -> Result<String, SignError> {
+        self.pki.sign_request(request, usages, seconds).map_err(|error| SignError::Rejected(error.into()))
     }
 
     fn reserved(&self) -> Vec<String> {

@@ -9,7 +9,7 @@ use anyhow::{Context, bail};
 use kube::client::retry::RetryPolicy;
 use piecework_client::{
     clock::SystemClock,
-    foreign::{considerate, unauthorized},
+    throttle::{considerate, unauthorized},
 };
 use piecework_controllers::Scope;
 

@@ -18,7 +18,7 @@ use kube::{Api, api::ListParams};
 use piecework_apiserver::pki::Pki;
 use piecework_client::{
     clock::{Clock, SystemClock},
-    foreign::considerate,
+    throttle::considerate,
 };
 use piecework_images::ImageStore;
 use piecework_runtime::scripted::ScriptedRuntime;

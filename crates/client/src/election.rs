@@ -16,7 +16,7 @@ use kube::{Client, Error};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::clock::Clock;
-use crate::complaint::{Told, is_ordinary, plain};
+use crate::error_log::{Told, is_ordinary, plain};
 
 /// How long a record that does not change keeps others away.
 pub const LEASE_DURATION: Duration = Duration::from_secs(15);

@@ -1,23 +1,38 @@
-//! One API client for every component: `kube::Client` over a socket or over the router in this process; informer, workqueue, event
-//! recorder, clock, leader election.
+//! Building blocks for components that talk to the Kubernetes API.
 //!
-//! In: a `kube::Client`. Out: caches that follow the API server, queues of keys, writes through the front door.
-//! Never: a decision about a Job; a private wire to the store; unordered iteration (std HashMap) or `select!` without `biased`.
+//! Everything works over a `kube::Client`, whether it uses TLS or calls the API server in-process.
+//! Iteration order and retry delays are deterministic, so simulations can be replayed.
+//!
+//! - Requests: [`Api`], [`patch`], [`metadata_only`], [`path`], [`owner`].
+//! - Controller machinery: [`informer`], [`workqueue`], [`recorder`], [`election`].
+//! - Time and retries: [`clock`], [`clock_jump`], [`backoff`].
+//! - Connections and diagnostics: [`throttle`], [`insecure_tls`], [`error_log`].
+//!
+//! ```no_run
+//! use k8s_openapi::api::core::v1::Pod;
+//! use piecework_client::{Api, informer::Informer};
+//!
+//! # async fn example(client: kube::Client) {
+//! let (informer, pods) = Informer::new(Api::<Pod>::all(client), Default::default());
+//! tokio::spawn(informer.run());
+//! pods.synced().await;
+//! # }
+//! ```
 
-pub mod any_certificate;
 mod api;
 pub mod backoff;
 pub mod clock;
 pub mod clock_jump;
-pub mod complaint;
 pub mod election;
-pub mod foreign;
+pub mod error_log;
 pub mod informer;
+pub mod insecure_tls;
 pub mod metadata_only;
 pub mod owner;
 pub mod patch;
 pub mod path;
 pub mod recorder;
+pub mod throttle;
 pub mod workqueue;
 
 pub use api::Api;

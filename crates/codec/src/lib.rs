@@ -111,9 +111,9 @@ impl_codec! {
     api::core::v1::PodTemplateSpec,
     api::core::v1::TopologySpreadConstraint,
     api::rbac::v1::PolicyRule,
+    kube_core::ObjectMeta,
     // Untyped objects.
     kube_core::DynamicObject,
     kube_core::PartialObjectMeta,
-    kube_core::Status,
     serde_json::Value,
 }

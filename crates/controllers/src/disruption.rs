@@ -6,7 +6,7 @@
 use crate::{
     Tasks,
     informers::{BY_NAMESPACE, Informers},
-    work::{Again, CATCH_UP, work},
+    worker::{Again, CATCH_UP, work},
     writes,
 };
 use k8s_openapi::api::{core::v1::Pod, policy::v1::PodDisruptionBudget};

@@ -1,17 +1,31 @@
-//! Thin shells: informers -> reconcile -> apply. They speak only the Kubernetes API.
+//! The controllers of the control plane.
 //!
-//! In: a client over any service, a clock. Out: writes through the front door. Never: a decision about an object (that is `reconcile` and
-//! `scheduler`), a private wire to the store, two workers on one key.
+//! Each controller reads informer caches, gets a plan from `piecework-reconcile` or
+//! `piecework-scheduler`, and applies it through the Kubernetes API. At most one worker handles a
+//! given key at a time. [`run`] starts the controllers; [`run_elected`] adds leader election.
+//!
+//! - Workloads: [`job`], [`cronjob`], `ttl`.
+//! - Placement: [`scheduling`], [`nodes`], `disruption`, `quota`.
+//! - Cleanup: [`gc`], [`podgc`], [`namespaces`].
+//! - Networking, storage and credentials: `endpoints`, `volumes`, `auth`.
+//! - Shared code: `informers`, `registry`, `worker`, `writes`, [`limits`], [`metrics`].
+//!
+//! ```no_run
+//! use std::sync::Arc;
+//!
+//! use piecework_client::clock::SystemClock;
+//! use piecework_controllers::{Options, Scope};
+//!
+//! # async fn example(client: kube::Client) {
+//! let options = Options { scope: Scope::Workloads, ..Options::default() };
+//! piecework_controllers::run(client, Arc::new(SystemClock), options).await;
+//! # }
+//! ```
 
-mod aggregation;
-mod bootstrap_tokens;
-mod cached_pods;
-pub mod certificates;
+mod auth;
 pub mod cronjob;
 mod disruption;
 mod endpoints;
-mod ephemeral_volumes;
-mod finished_jobs;
 pub mod gc;
 mod informers;
 pub mod job;
@@ -23,13 +37,12 @@ pub mod podgc;
 mod quota;
 mod registry;
 pub mod scheduling;
-mod selecting_services;
 mod ttl;
-mod unreadable;
 mod volumes;
-mod work;
+mod worker;
 mod writes;
 
+pub use auth::certificates;
 use futures::future::BoxFuture;
 use informers::Informers;
 use piecework_client::{
@@ -91,6 +104,7 @@ impl Default for Options {
 }
 
 /// Runs the controllers of the scope until dropped.
+#[inline(never)]
 pub fn run(client: kube::Client, clock: Arc<dyn Clock>, options: Options) -> BoxFuture<'static, ()> {
     // Boxed so that the future is compiled in this crate instead of in each caller.
     Box::pin(run_controllers(client, clock, options))
@@ -119,15 +133,15 @@ async fn run_controllers(client: kube::Client, clock: Arc<dyn Clock>, options: O
     podgc::start(&mut informers, &client, &clock, &mut tasks);
     nodes::start(&mut informers, &client, &clock, &options, &mut tasks);
     namespaces::start(&mut informers, &client, &clock, &mut tasks);
-    aggregation::start(&mut informers, &client, &mut tasks);
+    auth::role_aggregation::start(&mut informers, &client, &mut tasks);
     disruption::start(&mut informers, &client, &clock, &mut tasks);
     endpoints::start(&mut informers, &client, &mut tasks);
     quota::start(&mut informers, &client, &clock, &mut tasks);
     if let Some(authority) = options.authority.clone() {
         certificates::start(&mut informers, &client, &clock, authority, &mut tasks);
-        bootstrap_tokens::start(&mut informers, &client, &clock, &mut tasks);
+        auth::bootstrap_tokens::start(&mut informers, &client, &clock, &mut tasks);
     }
-    ephemeral_volumes::start(&mut informers, &client, &clock, &mut tasks);
+    volumes::ephemeral::start(&mut informers, &client, &clock, &mut tasks);
     volumes::start(&mut informers, &client, &clock, options.volumes.clone(), &mut tasks);
     scheduling::start(&mut informers, &client, &clock, options.volumes.map(|host| host.node), &mut tasks);
     informers.run(&mut tasks);

@@ -7,7 +7,7 @@ use crate::{
     Tasks,
     informers::Informers,
     limits, registry,
-    work::{Again, CATCH_UP, work},
+    worker::{Again, CATCH_UP, work},
     writes::{self, FIELD_MANAGER},
 };
 use k8s_openapi::api::{

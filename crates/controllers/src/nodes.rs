@@ -5,7 +5,7 @@
 use crate::{
     Options, Tasks,
     informers::{BY_NODE, Informers},
-    work::complain,
+    worker::complain,
     writes::{self, FIELD_MANAGER},
 };
 use jiff::{SignedDuration, Timestamp};

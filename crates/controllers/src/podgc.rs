@@ -78,7 +78,7 @@ impl Shell {
         // A large Job can end more Pods between two looks than could be deleted one after the other.
         let removed = stream::iter(&removals).for_each_concurrent(limits::POD_GC_REQUESTS, |removal| async {
             if let Err(error) = self.remove(removal, &pods, now).await {
-                crate::work::complain("Pod to collect", &removal.pod.name, &error);
+                crate::worker::complain("Pod to collect", &removal.pod.name, &error);
             }
         });
         removed.await;

@@ -9,7 +9,7 @@ use crate::{
     Tasks,
     informers::Informers,
     limits, registry,
-    work::{Again, CATCH_UP, work},
+    worker::{Again, CATCH_UP, work},
     writes,
 };
 use k8s_openapi::api::core::v1::ResourceQuota;

@@ -7,7 +7,7 @@ use crate::limits;
 use jiff::Timestamp;
 use piecework_client::{
     backoff::RetryLimits,
-    complaint::{Told, is_ordinary, plain},
+    error_log::{Told, is_ordinary, plain},
     workqueue::Workqueue,
 };
 use std::{

@@ -1,15 +1,27 @@
-//! Taking turns, so that who asks for much keeps nobody else waiting for long.
+//! Fair queuing, so that one busy user or namespace cannot starve the others.
 //!
-//! In: what waits, each with its flow: whose it is, as names from the widest (a user, a namespace) to the narrowest. Out: whose turn it is.
-//! Never: a clock or randomness: the same calls give the same order.
+//! A flow is a path of identifiers from broadest to narrowest, such as a namespace and then a Job.
+//! [`FairQueue`] serves flows round-robin at each level, and [`Seats`] is a semaphore that grants
+//! permits in that order. The order depends only on the sequence of calls.
+//!
+//! ```
+//! use piecework_fairness::FairQueue;
+//!
+//! let mut queue = FairQueue::default();
+//! queue.push(&[1], "busy 1");
+//! queue.push(&[1], "busy 2");
+//! queue.push(&[2], "quiet");
+//! assert_eq!(queue.pop(), Some("busy 1"));
+//! assert_eq!(queue.pop(), Some("quiet"));
+//! ```
 
 mod queue;
-mod seats;
+mod semaphore;
 
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher, Hash};
 
 pub use queue::FairQueue;
-pub use seats::{Seat, Seats};
+pub use semaphore::{Seat, Seats};
 
 /// The name of a flow, or of a part of one, from whatever tells it from others. The same in every run of a program.
 pub fn name(of: impl Hash) -> u64 {

@@ -19,7 +19,7 @@ use hyper_util::{
 use kube::{Client, client::Body};
 use piecework_api::bootstrap_token::Token;
 use piecework_telemetry::format_error_chain;
-use piecework_client::foreign::is_watch;
+use piecework_client::throttle::is_watch;
 use rustls::{
     ClientConfig, RootCertStore,
     client::ResolvesClientCert,

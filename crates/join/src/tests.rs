@@ -22,7 +22,7 @@ use piecework_client::Api;
 use piecework_api::{bootstrap_token, certificates::Request};
 use piecework_apiserver::{ApiServer, Identity, pki::Pki};
 use piecework_client::clock::SystemClock;
-use piecework_controllers::certificates::Authority;
+use piecework_controllers::certificates::{Authority, SignError};
 use piecework_store::{EmbeddedOptions, EmbeddedStore};
 use serde_json::json;
 use tokio::{net::TcpListener, sync::watch, task::JoinSet};
@@ -42,8 +42,8 @@ impl std::fmt::Debug for Signer {
 }
 
 impl Authority for Signer {
-    fn sign(&self, request: &Request, usages: &[String], seconds: Option<i64>) -> Result<String, String> {
-        self.0.sign_request(request, usages, seconds).map_err(|error| error.to_string())
+    fn sign(&self, request: &Request, usages: &[String], seconds: Option<i64>) -> Result<String, SignError> {
+        self.0.sign_request(request, usages, seconds).map_err(|error| SignError::Rejected(error.into()))
     }
 
     fn reserved(&self) -> Vec<String> {

@@ -9,7 +9,7 @@ use k8s_openapi::api::core::v1::ConfigMap;
 use piecework_client::Api;
 use pem::{EncodeConfig, LineEnding, Pem};
 use piecework_api::bootstrap_token::{CLUSTER_INFO, CLUSTER_INFO_NAMESPACE, KUBECONFIG, SIGNATURE_PREFIX, Token};
-use piecework_client::any_certificate;
+use piecework_client::insecure_tls;
 use rustls::pki_types::{CertificateDer, pem::PemObject};
 use sha2::{Digest, Sha256};
 use x509_parser::prelude::{FromDer, X509Certificate};
@@ -98,7 +98,7 @@ pub(crate) async fn find(server: &Server, trust: &Trust, token: Option<&Token>) 
     }
     let token = token.ok_or_else(|| Error::Given("to join, a bootstrap token is needed (--token-file)".into()))?;
     // Whoever answers: what it says counts only by the signature.
-    let tls = any_certificate::client_config().map_err(|error| Error::Given(format!("TLS: {error}")))?;
+    let tls = insecure_tls::client_config().map_err(|error| Error::Given(format!("TLS: {error}")))?;
     let api: Api<ConfigMap> = Api::namespaced(connection::client(server, tls, None), CLUSTER_INFO_NAMESPACE);
     let info = api.get(CLUSTER_INFO).await.map_err(|error| connection::error("read the cluster's description", error))?;
     let pem = signed_authority(&info, token)?;

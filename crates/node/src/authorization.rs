@@ -13,7 +13,7 @@ use axum::response::Response;
 use k8s_openapi::api::authorization::v1::{ResourceAttributes, SubjectAccessReview, SubjectAccessReviewSpec};
 use piecework_client::Api;
 use kube::api::PostParams;
-use piecework_client::complaint::plain;
+use piecework_client::error_log::plain;
 use rustls::pki_types::CertificateDer;
 use tokio::sync::SetOnce;
 

@@ -152,7 +152,7 @@ async fn run_agent(
     let (changed, changes) = watch::channel(());
     informer.add_handler(move |_| changed.send_replace(()));
     let network = Network::new(Arc::clone(&runtime), options.node_name.clone(), options.cluster.clone(), cache.clone(), host_ports_changed);
-    let context = Arc::new(Context::new(&options, &facts, client.clone(), runtime, images.into(), clock, network));
+    let context = Arc::new(Context::new(&options, &facts, client.clone(), runtime, images, clock, network));
     let prerequisites = Prerequisites::new(&options, client.clone());
     let kept_files = Arc::new(logs::Room::new(limits::LOG_FILES_KEPT));
     let router = server::router(server::Logs { context: Arc::clone(&context), pods: cache.clone(), changes, kept_files });

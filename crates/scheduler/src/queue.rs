@@ -7,6 +7,7 @@
 
 use crate::{Decision, claims, demand::Demand, preemption};
 use k8s_openapi::{api::core::v1::Pod, apimachinery::pkg::apis::meta::v1::Time};
+use piecework_codec::Codec;
 use std::{
     cmp::Reverse,
     collections::BTreeMap,
@@ -58,7 +59,6 @@ impl Signature {
                 (&toleration.key, &toleration.operator, &toleration.value, &toleration.effect).hash(&mut hasher);
             }
             if spec.affinity.is_some() || spec.topology_spread_constraints.is_some() {
-                use piecework_codec::Codec;
                 let affinity = spec.affinity.as_ref().map(|affinity| affinity.to_json().ok());
                 let spread = spec.topology_spread_constraints.iter().flatten().map(|constraint| constraint.to_json().ok());
                 (&pod.metadata.namespace, affinity, Vec::from_iter(spread)).hash(&mut hasher);

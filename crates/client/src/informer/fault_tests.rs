@@ -11,6 +11,7 @@ use serde_json::{Value, json};
 
 use super::*;
 use crate::fake_server::{FakeServer, Fault};
+use tokio::time::sleep;
 
 #[derive(Debug, Clone)]
 enum Step {

@@ -7,7 +7,7 @@ mod cache;
 pub mod decoding;
 mod events;
 #[cfg(test)]
-mod faults_test;
+mod fault_tests;
 mod reflector;
 #[cfg(test)]
 mod tests;

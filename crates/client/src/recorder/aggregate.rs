@@ -7,7 +7,7 @@
 
 use jiff::{SignedDuration, Timestamp};
 
-use super::{EventNote, fold::Identity, recent::Recent};
+use super::{EventNote, bounded_map::Recent, dedup::Identity};
 
 /// So many different messages make one Event of the last of them and all that follow.
 pub const SIMILAR_EVENTS: usize = 10;

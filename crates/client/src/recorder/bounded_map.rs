@@ -5,7 +5,7 @@
 
 use jiff::Timestamp;
 
-use super::fold::Identity;
+use super::dedup::Identity;
 
 /// In the order of the identities. Times are microseconds, which take half the room.
 #[derive(Debug)]

@@ -4,7 +4,7 @@
 
 use k8s_openapi::api::core::v1::ObjectReference;
 
-use super::{EventNote, recent::Recent};
+use super::{EventNote, bounded_map::Recent};
 
 /// Events remembered for folding; the one repeated longest ago is forgotten first and then starts a new Event.
 pub const FOLDED_EVENTS: usize = 4096;

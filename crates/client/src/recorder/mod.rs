@@ -3,10 +3,10 @@
 //! In: notes, from anywhere, without waiting. Out: Events through the front door, from one background task, in the order of the notes.
 //! Never: blocks or fails a sync; what cannot be written is dropped, counted and logged.
 
-mod fold;
-mod pace;
-mod recent;
-mod similar;
+mod aggregate;
+mod bounded_map;
+mod dedup;
+mod rate_limit;
 #[cfg(test)]
 mod tests;
 mod writer;
@@ -20,13 +20,13 @@ use k8s_openapi::api::core::v1::{EventSource, ObjectReference};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
 
-pub use fold::FOLDED_EVENTS;
-pub use pace::{EVENT_BURST, EVENTS_PER_SECOND, OBJECT_EVENT_BURST, OBJECT_EVENT_RESERVE, OBJECT_EVENT_SECONDS, PACED_OBJECTS};
-pub use similar::{SIMILAR_EVENT_SECONDS, SIMILAR_EVENTS, SIMILAR_KINDS};
+pub use aggregate::{SIMILAR_EVENT_SECONDS, SIMILAR_EVENTS, SIMILAR_KINDS};
+pub use dedup::FOLDED_EVENTS;
+pub use rate_limit::{EVENT_BURST, EVENTS_PER_SECOND, OBJECT_EVENT_BURST, OBJECT_EVENT_RESERVE, OBJECT_EVENT_SECONDS, PACED_OBJECTS};
 pub use writer::{EVENT_ATTEMPTS, EVENT_RETRY, EVENT_WRITE_TIMEOUT};
 
 use crate::clock::Clock;
-use pace::Pace;
+use rate_limit::Pace;
 use writer::Writer;
 
 /// Notes that wait to be written; further ones are dropped.

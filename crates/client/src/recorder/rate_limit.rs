@@ -8,7 +8,7 @@
 
 use jiff::{SignedDuration, Timestamp};
 
-use super::{EventNote, EventType, fold::Identity, recent::Recent};
+use super::{EventNote, EventType, bounded_map::Recent, dedup::Identity};
 
 /// Events of one object at once; then one per `OBJECT_EVENT_SECONDS`.
 pub const OBJECT_EVENT_BURST: i32 = 25;

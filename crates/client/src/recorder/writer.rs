@@ -15,8 +15,8 @@ use kube::{Client, Error};
 use serde_json::json;
 use tokio::time::{sleep, timeout};
 
-use super::fold::{Folds, Identity, Written, object_hash};
-use super::similar::Similar;
+use super::aggregate::Similar;
+use super::dedup::{Folds, Identity, Written, object_hash};
 use super::{EventNote, MESSAGE_LIMIT};
 use crate::backoff::RetryLimits;
 use crate::metadata_only;

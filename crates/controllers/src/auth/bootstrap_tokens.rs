@@ -6,7 +6,7 @@
 use crate::{
     Tasks,
     informers::Informers,
-    work::{Again, CATCH_UP, work},
+    worker::{Again, CATCH_UP, work},
     writes::{self, FIELD_MANAGER},
 };
 use k8s_openapi::api::core::v1::{ConfigMap, Secret};

@@ -6,7 +6,7 @@
 use crate::{
     Tasks,
     informers::Informers,
-    work::{Again, CATCH_UP, work},
+    worker::{Again, CATCH_UP, work},
     writes,
 };
 use k8s_openapi::{
@@ -42,9 +42,17 @@ pub trait Authority: Send + Sync + Debug {
     ///
     /// # Errors
     /// What of the request is not issued.
-    fn sign(&self, request: &Request, usages: &[String], seconds: Option<i64>) -> Result<String, String>;
+    fn sign(&self, request: &Request, usages: &[String], seconds: Option<i64>) -> Result<String, SignError>;
     /// Names and addresses of API servers: no node gets a certificate for one.
     fn reserved(&self) -> Vec<String>;
+}
+
+/// A failure to issue a certificate. Its message goes into the request's `Failed` condition.
+#[derive(Debug, thiserror::Error)]
+pub enum SignError {
+    /// The CA did not accept the request. It is not retried.
+    #[error(transparent)]
+    Rejected(Box<dyn std::error::Error + Send + Sync>),
 }
 
 pub(crate) fn start(informers: &mut Informers, client: &Client, clock: &Arc<dyn Clock>, authority: Arc<dyn Authority>, tasks: &mut Tasks) {
@@ -129,7 +137,7 @@ impl Shell {
                     signed.status.get_or_insert_default().certificate = Some(ByteString(certificate.into_bytes()));
                     self.write(&signed, "status").await
                 }
-                Err(why) => self.decide(request, "status", "Failed", "SignerValidationFailure", why).await,
+                Err(why) => self.decide(request, "status", "Failed", "SignerValidationFailure", why.to_string()).await,
             },
         }
     }

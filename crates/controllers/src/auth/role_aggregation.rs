@@ -5,7 +5,7 @@
 use crate::{
     Tasks,
     informers::Informers,
-    work::{Again, CATCH_UP, work},
+    worker::{Again, CATCH_UP, work},
     writes::FIELD_MANAGER,
 };
 use k8s_openapi::api::rbac::v1::ClusterRole;

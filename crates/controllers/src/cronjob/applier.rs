@@ -3,7 +3,7 @@
 //! In: the CronJob the plan was made for, the plan. Out: writes, Events after success. Never: another order, a stage after a failed one,
 //! unless that was `DeleteHistory`.
 
-use super::written::Written;
+use super::write_cache::Written;
 use crate::{
     limits::CRON_HISTORY_FAILURES,
     metrics::Metrics,

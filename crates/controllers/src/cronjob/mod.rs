@@ -5,13 +5,13 @@
 mod applier;
 #[cfg(test)]
 mod tests;
-mod written;
+mod write_cache;
 
 use crate::{
     Options, Scope, Tasks,
     informers::{BY_OWNER, Informers},
     limits,
-    work::{Again, RETRY, until, work},
+    worker::{Again, RETRY, until, work},
     writes::said,
 };
 use applier::Applier;
@@ -31,7 +31,7 @@ use piecework_reconcile::{
     ownership,
 };
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
-use written::Written;
+use write_cache::Written;
 
 /// Source component of the CronJob controller's Events (spec/jobs.md 7.7).
 pub const COMPONENT: &str = "cronjob-controller";

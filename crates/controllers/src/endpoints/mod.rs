@@ -3,12 +3,13 @@
 //! In: changes of Services, Pods, and of the objects kept. Out: writes of Endpoints and slices. Never: touches slices that somebody else
 //! keeps, or Endpoints that people wrote for a Service without a selector; decides (that is `reconcile::endpoints`).
 
+mod service_index;
+
 use crate::{
     Tasks,
     informers::Informers,
     limits,
-    selecting_services::{self, is_alias, selector},
-    work::{Again, CATCH_UP, work},
+    worker::{Again, CATCH_UP, work},
     writes::{self, namespace_terminating},
 };
 use k8s_openapi::{
@@ -30,6 +31,7 @@ use piecework_reconcile::{
     endpoints::{self, ENDPOINTS_MANAGED_BY, ENDPOINTS_MANAGER, SERVICE_NAME},
     ownership::ObjectRef,
 };
+use service_index::{is_alias, selector};
 use std::sync::Arc;
 
 /// Index of slices by "namespace/service".
@@ -52,7 +54,7 @@ pub(crate) fn start(informers: &mut Informers, client: &Client, tasks: &mut Task
     });
     let reachable = |pod: &Pod| endpoints::address(pod).and_then(|_| pod.metadata.namespace.clone()).into_iter().collect();
     informers.pods.informer.add_index(REACHABLE, reachable);
-    selecting_services::add_indexes(&mut informers.services.informer);
+    service_index::add_indexes(&mut informers.services.informer);
     let (added, services) = (queue.clone(), informers.services.cache.clone());
     informers.pods.informer.add_handler(move |delta: &Delta<Pod>| {
         let (old, new) = delta.sides();
@@ -62,7 +64,7 @@ pub(crate) fn start(informers: &mut Informers, client: &Client, tasks: &mut Task
             return;
         }
         for pod in [old, new].into_iter().flatten().filter(|pod| endpoints::address(pod).is_some()) {
-            selecting_services::of(&services, pod).iter().for_each(|service| added.add(object_key(&service.metadata)));
+            service_index::of(&services, pod).iter().for_each(|service| added.add(object_key(&service.metadata)));
         }
     });
     let shell = Arc::new(Shell {

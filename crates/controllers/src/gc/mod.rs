@@ -3,7 +3,7 @@
 //! In: metadata changes. Out: deletions, dropped references, removed finalizers. Never: takes an owner for absent without asking the API
 //! server, or an owner of a kind it does not know for absent at all.
 
-mod absent;
+mod absent_owners;
 mod kinds;
 mod listing;
 #[cfg(test)]
@@ -13,10 +13,10 @@ use crate::{
     Tasks,
     informers::{Followed, Informers, Visitor, Watched},
     limits,
-    work::{Again, CATCH_UP, work},
+    worker::{Again, CATCH_UP, work},
     writes,
 };
-use absent::AbsentOwners;
+use absent_owners::AbsentOwners;
 use k8s_openapi::{
     api::core::v1::{Namespace, ObjectReference},
     apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference},

@@ -7,7 +7,7 @@ use crate::{
     informers::Informers,
     job::applier_tests::api_server,
     registry,
-    work::Again,
+    worker::Again,
     writes::{self, Done},
 };
 use axum::{Router, extract::Request, http::Method, response::Response};

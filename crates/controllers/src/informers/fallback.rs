@@ -3,7 +3,7 @@
 //! In: the text of a Job, CronJob or Pod. Out: the object, or else little more than its metadata: no template, no schedule. Never: a list
 //! that fails for one of them: whoever may create a Job could stop all others.
 
-use crate::cached_pods;
+use super::cached_pods;
 use k8s_openapi::api::core::v1::Pod;
 use kube::Resource;
 use piecework_client::informer::{

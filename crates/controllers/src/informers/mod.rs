@@ -2,10 +2,13 @@
 //!
 //! In: a client. Out: informers to add handlers to before they run, caches to read. Never: a second watch of the same kind.
 
+mod cached_pods;
+mod fallback;
+mod finished_jobs;
+
 use crate::{
-    Tasks, cached_pods, finished_jobs,
+    Tasks,
     registry::{self, OnlyMetadata},
-    unreadable,
 };
 use k8s_openapi::{
     api::{
@@ -154,11 +157,11 @@ pub fn claim_reference(volume: &PersistentVolume) -> String {
 impl Informers {
     pub fn new(client: &Client) -> Self {
         let mut informers = Self::without_indexes(client);
-        informers.cron_jobs.informer.set_decoder(unreadable::whole);
-        informers.jobs.informer.set_decoder(unreadable::whole);
+        informers.cron_jobs.informer.set_decoder(fallback::whole);
+        informers.jobs.informer.set_decoder(fallback::whole);
         informers.jobs.informer.set_transform(finished_jobs::reduce);
         let pods = &mut informers.pods.informer;
-        pods.set_decoder(unreadable::pod);
+        pods.set_decoder(fallback::pod);
         pods.set_transform(cached_pods::reduce);
         pods.add_index(BY_JOB, |pod: &Pod| {
             let owner = ownership::controller(&pod.metadata).filter(|owner| owner.kind == "Job" && !settled(pod));

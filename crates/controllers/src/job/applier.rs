@@ -3,7 +3,7 @@
 //! In: the Job the plan was made for, the plan. Out: writes, facts for the memory, Events after success. Never: another order, a stage
 //! after a failed one, except that Pods are still created when somebody forbids to take a finalizer away.
 
-use super::{memory::Memory, new_pods::NewPods, observe, refused};
+use super::{instrumentation, new_pods::NewPods, quota_waiters, state::Memory};
 use crate::{
     metrics::Metrics,
     writes::{self, Done, FIELD_MANAGER, each, may_have_happened, namespace_terminating, said},
@@ -273,7 +273,7 @@ impl Run<'_> {
             answer = metadata_only::replace_status(&self.jobs, FIELD_MANAGER, &sent).await;
         }
         sent.metadata.resource_version = answer.map_err(request("write the status"))?.resource_version;
-        observe::status_written(&self.applier.metrics, self.job, [self.status(), sent.status.as_ref()], write.terminal);
+        instrumentation::status_written(&self.applier.metrics, self.job, [self.status(), sent.status.as_ref()], write.terminal);
         self.written = Some(sent);
         self.learn(Fact::StatusWritten {
             job_uid: self.uid.clone(),
@@ -300,7 +300,7 @@ impl Run<'_> {
         let status = self.status();
         let known_to_work = status.map_or(0, |status| status.active.unwrap_or(0).saturating_add(status.succeeded.unwrap_or(0)));
         let noted = status.and_then(|status| status.uncounted_terminated_pods.as_ref()?.succeeded.as_ref()).map_or(0, Vec::len);
-        let reason = observe::creation_reason(self.job, status, are_retries);
+        let reason = instrumentation::creation_reason(self.job, status, are_retries);
         let known_to_work = if was_refused { 0 } else { usize::try_from(known_to_work).unwrap_or(0).saturating_add(noted).max(1) };
         let (mut rest, mut created) = (bodies.into_iter(), 0);
         while rest.len() > 0 {
@@ -327,7 +327,7 @@ impl Run<'_> {
                     return Err(ApplyError::NamespaceTerminating);
                 }
                 self.tell(EventType::Warning, "FailedCreate", format!("Error creating: {}", said(&error)));
-                return Err(match refused::lacking(&error) {
+                return Err(match quota_waiters::lacking(&error) {
                     Some(lacks) => ApplyError::NoRoom { lacks, got_some: created > 0 },
                     None => request("create a Pod")(error),
                 });

@@ -3,7 +3,7 @@
 
 use super::{
     applier::{Applier, ApplyError},
-    memory::Memory,
+    state::Memory,
 };
 use axum::{
     Json, Router,

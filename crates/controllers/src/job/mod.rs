@@ -5,31 +5,30 @@
 //! creations that a quota refused are, and for a fifth of it the counting of successes that follow each other quickly, and a first status
 //! in a crowd. Jobs of very many Pods rest between their syncs (`pacing`).
 
-mod accounts;
 mod adoption;
 mod applier;
 #[cfg(test)]
 pub(crate) mod applier_tests;
-mod memory;
+mod instrumentation;
 mod new_pods;
-mod observe;
 mod orphans;
 mod pacing;
-mod refused;
+mod quota_waiters;
+mod service_accounts;
+mod state;
 
 use crate::{
     Options, Scope, Tasks,
     informers::{BY_JOB, Informers},
     limits,
     metrics::Metrics,
-    work::{Again, RETRY, work},
+    worker::{Again, RETRY, work},
 };
 use adoption::{BY_SCOPE, UNCONTROLLED_TRACKED};
 use applier::{Applier, ApplyError};
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::{batch::v1::Job, core::v1::Pod};
 use kube::Client;
-use memory::Memory;
 use piecework_client::{
     clock::Clock,
     informer::{Cache, Delta, object_key},
@@ -42,7 +41,8 @@ use piecework_reconcile::{
     label_selector,
     ownership::{self, TRACKING_FINALIZER},
 };
-use refused::Refused;
+use quota_waiters::Refused;
+use state::Memory;
 use std::{sync::Arc, time::Duration};
 use tokio::time::Instant;
 
@@ -72,7 +72,7 @@ pub(crate) fn start(informers: &mut Informers, client: &Client, clock: &Arc<dyn 
     adoption::add_indexes(informers);
     watch_jobs(informers, &queue, &orphan_queue, &memory, &refused, &metrics);
     watch_pods(informers, &queue, &orphan_queue, &memory, clock, &metrics);
-    accounts::watch(informers, &queue);
+    service_accounts::watch(informers, &queue);
     refused.watch(informers, &options.scope);
     let recorder = Recorder::new(client.clone(), COMPONENT, clock.clone());
     let controller = Arc::new(Controller {
@@ -146,11 +146,11 @@ impl Controller {
         known.no_room_until = held_back.map(|rest| now.saturating_add(rest).unwrap_or(Timestamp::MAX));
         known.is_crowded = self.queue.in_progress() >= limits::CROWD_OF_JOBS;
         let plan = reconcile(&job, &pods, &known, now);
-        let counts = observe::counts(&job, &known.settings);
+        let counts = instrumentation::counts(&job, &known.settings);
         if counts && known.is_behind(&job) {
             self.metrics.stale_sync_skipped();
         }
-        let action = observe::action(&plan, known.waits_until(&job, now).is_some());
+        let action = instrumentation::action(&plan, known.waits_until(&job, now).is_some());
         let (again, least_duration) = (Again::at(plan.requeue_at, now), pacing::least_duration(pods.len()));
         drop(pods);
         let outcome = self.applier.apply(&job, plan).await;
@@ -163,7 +163,7 @@ impl Controller {
             return Ok(Again::No);
         }
         if counts {
-            self.metrics.job_synced(observe::completion_mode(&job), outcome.is_ok(), action, began.elapsed());
+            self.metrics.job_synced(instrumentation::completion_mode(&job), outcome.is_ok(), action, began.elapsed());
         }
         if let Some(least_duration) = least_duration {
             tokio::time::sleep_until(began + least_duration).await;
@@ -245,14 +245,14 @@ fn watch_pods(
         let mut owners: Vec<_> = [old, new].into_iter().flatten().filter_map(|pod| ownership::controller(&pod.metadata)).collect();
         owners.dedup();
         if owners.iter().any(|owner| owner.kind == "Job") {
-            observe::pod_changed(&metrics, old.map(Arc::as_ref), new.map(Arc::as_ref));
+            instrumentation::pod_changed(&metrics, old.map(Arc::as_ref), new.map(Arc::as_ref));
         }
         for owner in owners.into_iter().filter(|owner| owner.kind == "Job") {
             memory.learn_all(&owner.uid, known::facts(old.map(Arc::as_ref), new.map(Arc::as_ref), now));
             let namespace = delta.object().metadata.namespace.as_deref().unwrap_or_default();
             let key = format!("{namespace}/{}", owner.name);
             if let Some(job) = jobs.get(&key).filter(|job| ownership::uid(&job.metadata) == owner.uid) {
-                observe::policy_applied(&metrics, &job, old.map(Arc::as_ref), new.map(Arc::as_ref));
+                instrumentation::policy_applied(&metrics, &job, old.map(Arc::as_ref), new.map(Arc::as_ref));
                 queue.add(key);
             }
         }

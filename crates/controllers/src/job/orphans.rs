@@ -3,7 +3,7 @@
 //! In: keys of Pods. Out: finalizers removed. Never: trusts the cache that a Job is gone; it asks the API server.
 
 use super::adoption;
-use crate::{work::Again, writes};
+use crate::{worker::Again, writes};
 use k8s_openapi::api::{batch::v1::Job, core::v1::Pod};
 use kube::Client;
 use piecework_client::Api;

@@ -4,7 +4,7 @@
 //! In: refusals, changes of quotas. Out: keys of Jobs to look at, and for how long a Job is to create nothing. Never: the only way back
 //! (the delay ends in any case); all Jobs woken for room that does for one.
 
-use crate::{Scope, informers::Informers, limits::RETRY_CAP, quota, work::RETRY};
+use crate::{Scope, informers::Informers, limits::RETRY_CAP, quota, worker::RETRY};
 use k8s_openapi::api::core::v1::{Pod, ResourceQuota};
 use piecework_client::{informer::Delta, workqueue::Workqueue};
 use piecework_reconcile::job::pods::has_ended;
@@ -222,5 +222,5 @@ pub fn lacking(error: &kube::Error) -> Option<String> {
 }
 
 #[cfg(test)]
-#[path = "refused_tests.rs"]
+#[path = "quota_waiters_tests.rs"]
 mod tests;

@@ -5,7 +5,7 @@
 //! are assumed.
 
 mod storage;
-mod untold;
+mod unreported;
 
 use crate::{
     Tasks,
@@ -41,7 +41,6 @@ use piecework_scheduler::{
     queue::Round,
     schedule,
 };
-use serde::de::IgnoredAny;
 use serde_json::{Value, json};
 use std::{
     collections::BTreeMap,
@@ -53,7 +52,7 @@ use std::{
 };
 use storage::{Storage, Written};
 use tokio::{sync::Notify, time::Instant};
-use untold::Untold;
+use unreported::Untold;
 
 const RETRY: RetryLimits = RetryLimits { base: limits::SCHEDULING_RETRY_BASE, cap: limits::SCHEDULING_RETRY_CAP };
 
@@ -273,7 +272,7 @@ impl Shell {
             // Deleted, or bound by somebody else: the watch will say so.
             Err(error) if is_not_found(&error) || is_conflict(&error) => Outcome::Unchanged,
             Err(error) => {
-                crate::work::complain("scheduling", &pod.metadata.name, &error);
+                crate::worker::complain("scheduling", &pod.metadata.name, &error);
                 Outcome::Failed
             }
         }
@@ -295,11 +294,11 @@ impl Shell {
         binding.metadata.name = Some(name.clone());
         binding.metadata.namespace = Some(namespace.clone());
         binding.metadata.uid = pod.metadata.uid.clone();
-        match api.create_subresource("binding", &name, &writes::parameters(), &binding).await {
-            Ok(IgnoredAny) => {}
+        match api.create_subresource::<serde_json::Value>("binding", &name, &writes::parameters(), &binding).await {
+            Ok(_) => {}
             // If its room went to another Pod, the node would fail one of the two.
             Err(error) if writes::may_have_happened(&error) => {
-                crate::work::complain("scheduling", &name, &error);
+                crate::worker::complain("scheduling", &name, &error);
                 return Ok(Outcome::Doubted(Arc::new(Placed::on(node, pod))));
             }
             Err(error) => return Err(error),

@@ -11,7 +11,7 @@ use crate::{
     informers::Informers,
     limits,
     metrics::Metrics,
-    work::{Again, RETRY, until, work},
+    worker::{Again, RETRY, until, work},
     writes::{self, Done},
 };
 use jiff::Timestamp;

@@ -18,7 +18,7 @@ use piecework_client::{
 use crate::{
     informers::{BY_CLAIM_REFERENCE, Informers, NOBODY, claim_reference},
     limits::UNSEEN_PERIOD,
-    work::CATCH_UP,
+    worker::CATCH_UP,
 };
 
 /// Index of claims by the volume that they name, or by [`NOBODY`].

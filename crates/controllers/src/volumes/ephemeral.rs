@@ -21,7 +21,7 @@ use piecework_reconcile::volumes::ephemeral;
 use crate::{
     Tasks,
     informers::Informers,
-    work::{Again, CATCH_UP, work},
+    worker::{Again, CATCH_UP, work},
     writes::{self, namespace_terminating, said},
 };
 

@@ -5,7 +5,8 @@
 //! Never: a directory removed without asking the API server whether its claim is really gone and its volume as it was seen, or one outside
 //! the directory of volumes; the protection of a claim removed without asking it for Pods.
 
-mod concerned;
+mod dirty;
+pub(crate) mod ephemeral;
 mod in_use;
 #[cfg(test)]
 mod tests;
@@ -14,10 +15,10 @@ use crate::{
     Tasks,
     informers::Informers,
     limits,
-    work::{Again, CATCH_UP, work},
+    worker::{Again, CATCH_UP, work},
     writes::{self, FIELD_MANAGER},
 };
-use concerned::{Concern, Concerns, Part, Storage};
+use dirty::{Concern, Concerns, Part, Storage};
 use futures::{StreamExt, TryFutureExt, stream};
 use k8s_openapi::api::{
     core::v1::{

@@ -172,7 +172,7 @@ async fn objects_of_every_kind_go_with_every_policy() {
             };
             let client = cluster.client.clone();
             let api: Api<DynamicObject> =
-                if kind.namespaced() { Api::default_namespaced_with(client, &resource) } else { Api::all_with(client, &resource) };
+                if kind.namespaced() { Api::namespaced_with(client, "default", &resource) } else { Api::all_with(client, &resource) };
             let mut object = body.clone();
             (object["apiVersion"], object["kind"]) = (json!(api_version), json!(kind_name));
             object["metadata"] = json!({"name": policy});

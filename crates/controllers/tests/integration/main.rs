@@ -2,13 +2,13 @@
 
 #![allow(clippy::unwrap_used)]
 
-mod accounts;
 mod cluster;
-mod collection;
 mod cronjobs;
+mod fairness;
+mod garbage_collection;
 mod jobs;
 mod metrics;
 mod quota;
 mod scheduling;
+mod service_accounts;
 mod services;
-mod turns;

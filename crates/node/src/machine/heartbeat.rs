@@ -12,7 +12,7 @@ use piecework_client::Api;
 use kube::api::PostParams;
 use piecework_client::backoff::{Backoff, RetryLimits};
 use piecework_client::clock::Clock;
-use piecework_client::complaint::plain;
+use piecework_client::error_log::plain;
 use piecework_client::patch::{Patch, is_already_exists, is_not_found, patch, patch_status};
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};

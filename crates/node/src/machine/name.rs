@@ -10,7 +10,7 @@ use k8s_openapi::api::core::v1::Node;
 use piecework_client::Api;
 use piecework_api::node_lease::NAMESPACE;
 use piecework_client::backoff::{Backoff, RetryLimits};
-use piecework_client::complaint::plain;
+use piecework_client::error_log::plain;
 use piecework_client::patch::is_transient;
 use tokio::time::{Instant, sleep};
 

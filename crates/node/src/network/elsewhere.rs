@@ -11,7 +11,7 @@ use k8s_openapi::api::core::v1::{Node, NodeSpec};
 use piecework_client::Api;
 use kube::api::ListParams;
 use piecework_client::backoff::{Backoff, RetryLimits};
-use piecework_client::complaint::plain;
+use piecework_client::error_log::plain;
 use piecework_client::patch::{Patch, is_transient, patch};
 use piecework_runtime::Runtime;
 use piecework_runtime::forwarding::{AddressRange, LONGEST_POD_PREFIX, PodRoute};

@@ -12,7 +12,7 @@ use k8s_openapi::api::discovery::v1::EndpointSlice;
 use piecework_client::Api;
 use kube::api::ListParams;
 use piecework_client::backoff::{Backoff, RetryLimits};
-use piecework_client::complaint::Told;
+use piecework_client::error_log::Told;
 use piecework_client::informer::{Cache, Informer};
 use piecework_runtime::Error;
 use tokio::sync::Notify;

@@ -11,7 +11,7 @@ use kube::api::ListParams;
 use kube::{Client, Resource};
 use piecework_client::Api;
 use piecework_client::backoff::{Backoff, RetryLimits};
-use piecework_client::complaint::plain;
+use piecework_client::error_log::plain;
 use piecework_codec::Codec;
 use tokio::sync::watch;
 

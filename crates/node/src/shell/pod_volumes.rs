@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use k8s_openapi::api::core::v1::{Pod, PodSpec};
-use piecework_client::complaint::plain;
+use piecework_client::error_log::plain;
 use tokio::sync::OnceCell;
 
 use super::context::Context;

@@ -12,7 +12,7 @@ use k8s_openapi::api::core::v1::{Pod, Volume};
 use piecework_client::backoff::{Backoff, RetryLimits};
 use piecework_client::clock::Clock;
 use piecework_client::clock_jump::CLOCK_LOOK_PERIOD;
-use piecework_client::complaint::plain;
+use piecework_client::error_log::plain;
 use tokio::sync::watch;
 
 use super::context::Context;

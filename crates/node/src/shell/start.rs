@@ -7,7 +7,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{Container, Pod};
-use piecework_client::complaint::plain;
+use piecework_client::error_log::plain;
 use piecework_runtime::{ContainerSpec, ContainerState, ContainerStatus};
 
 use super::context::Context;

@@ -13,7 +13,7 @@ use hyper_util::rt::TokioIo;
 use k8s_openapi::api::core::v1::HTTPGetAction;
 use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 use piecework_api::version::GIT_VERSION;
-use piecework_client::any_certificate;
+use piecework_client::insecure_tls;
 use rustls::pki_types::ServerName;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_rustls::TlsConnector;
@@ -116,7 +116,7 @@ async fn request(place: &Place, action: &HTTPGetAction, purpose: Purpose) -> Res
         return exchange(stream, request).await.map_err(exchanged);
     }
     let name = ServerName::try_from(place.host.clone()).map_err(|error| Failure::Broken(error.to_string()))?;
-    let config = any_certificate::client_config().map_err(|error| Failure::Broken(error.to_string()))?;
+    let config = insecure_tls::client_config().map_err(|error| Failure::Broken(error.to_string()))?;
     let stream = TlsConnector::from(Arc::new(config)).connect(name, stream).await.map_err(|error| answered(&error))?;
     exchange(stream, request).await.map_err(exchanged)
 }

@@ -11,7 +11,7 @@ use futures::FutureExt;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Container, Pod, PodStatus};
 use piecework_client::clock_jump::CLOCK_LOOK_PERIOD;
-use piecework_client::complaint::plain;
+use piecework_client::error_log::plain;
 use piecework_runtime::Error;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
