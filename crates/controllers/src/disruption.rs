@@ -6,12 +6,13 @@
 use crate::{
     Tasks,
     informers::{BY_NAMESPACE, Informers},
-    work::{Again, CATCH_UP, work},
+    worker::{Again, CATCH_UP, work},
     writes,
 };
 use k8s_openapi::api::{core::v1::Pod, policy::v1::PodDisruptionBudget};
-use kube::{Api, Client};
+use kube::Client;
 use piecework_api::pod::is_ready;
+use piecework_client::Api;
 use piecework_client::{
     clock::Clock,
     informer::{Cache, Delta, object_key},

@@ -7,7 +7,7 @@ use crate::{
     Tasks,
     informers::Informers,
     limits, registry,
-    work::{Again, CATCH_UP, work},
+    worker::{Again, CATCH_UP, work},
     writes::{self, FIELD_MANAGER},
 };
 use k8s_openapi::api::{
@@ -15,10 +15,11 @@ use k8s_openapi::api::{
     core::v1::{Namespace, Pod},
 };
 use kube::{
-    Api, Client,
+    Client,
     api::{ListParams, PostParams, PropagationPolicy},
     core::DynamicObject,
 };
+use piecework_client::Api;
 use piecework_client::{
     clock::Clock,
     informer::{Cache, Delta},

@@ -16,13 +16,13 @@ use k8s_openapi::api::{
     core::v1::{Node, Secret},
 };
 use kube::{
-    Api,
     api::{DeleteParams, ListParams, PostParams},
 };
+use piecework_client::Api;
 use piecework_api::{bootstrap_token, certificates::Request};
 use piecework_apiserver::{ApiServer, Identity, pki::Pki};
 use piecework_client::clock::SystemClock;
-use piecework_controllers::certificates::Authority;
+use piecework_controllers::certificates::{Authority, SignError};
 use piecework_store::{EmbeddedOptions, EmbeddedStore};
 use serde_json::json;
 use tokio::{net::TcpListener, sync::watch, task::JoinSet};
@@ -42,8 +42,8 @@ impl std::fmt::Debug for Signer {
 }
 
 impl Authority for Signer {
-    fn sign(&self, request: &Request, usages: &[String], seconds: Option<i64>) -> Result<String, String> {
-        self.0.sign_request(request, usages, seconds).map_err(|error| error.to_string())
+    fn sign(&self, request: &Request, usages: &[String], seconds: Option<i64>) -> Result<String, SignError> {
+        self.0.sign_request(request, usages, seconds).map_err(|error| SignError::Rejected(error.into()))
     }
 
     fn reserved(&self) -> Vec<String> {
@@ -96,7 +96,7 @@ impl Cluster {
     async fn make_token(&self) {
         let secret = bootstrap_token::secret(&Token::parse(TOKEN).unwrap(), None, &[], "");
         let secrets: Api<Secret> = Api::namespaced(self.admin.clone(), "kube-system");
-        secrets.create(&PostParams::default(), &serde_json::from_value((&secret).into()).unwrap()).await.unwrap();
+        secrets.create(&PostParams::default(), &piecework_codec::from_value(&secret).unwrap()).await.unwrap();
     }
 
     fn options(&self, token: Option<&str>) -> Options {
@@ -131,7 +131,7 @@ async fn who(client: &Client) -> String {
 }
 
 fn node(name: &str) -> Node {
-    serde_json::from_value(json!({"metadata": {"name": name}})).unwrap()
+    piecework_codec::from_value(json!({"metadata": {"name": name}})).unwrap()
 }
 
 #[tokio::test]

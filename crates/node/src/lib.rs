@@ -26,7 +26,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use k8s_openapi::api::core::v1::{Node, Pod};
-use kube::Api;
+use piecework_client::Api;
 use kube::api::ListParams;
 use piecework_client::clock::Clock;
 use piecework_client::informer::Informer;
@@ -106,6 +106,30 @@ pub async fn run(
     runtime: Arc<dyn Runtime>,
     images: impl Into<Images>,
     clock: Arc<dyn Clock>,
+    shutdown: watch::Receiver<bool>,
+) -> Result<(), Error> {
+    run_boxed(options, client, runtime, images.into(), clock, shutdown).await
+}
+
+/// Boxed so that the future is compiled in this crate instead of in each caller.
+#[inline(never)]
+fn run_boxed(
+    options: Options,
+    client: kube::Client,
+    runtime: Arc<dyn Runtime>,
+    images: Images,
+    clock: Arc<dyn Clock>,
+    shutdown: watch::Receiver<bool>,
+) -> futures::future::BoxFuture<'static, Result<(), Error>> {
+    Box::pin(run_agent(options, client, runtime, images, clock, shutdown))
+}
+
+async fn run_agent(
+    options: Options,
+    client: kube::Client,
+    runtime: Arc<dyn Runtime>,
+    images: Images,
+    clock: Arc<dyn Clock>,
     mut shutdown: watch::Receiver<bool>,
 ) -> Result<(), Error> {
     let paths = Paths::new(options.data_dir.clone());
@@ -128,7 +152,7 @@ pub async fn run(
     let (changed, changes) = watch::channel(());
     informer.add_handler(move |_| changed.send_replace(()));
     let network = Network::new(Arc::clone(&runtime), options.node_name.clone(), options.cluster.clone(), cache.clone(), host_ports_changed);
-    let context = Arc::new(Context::new(&options, &facts, client.clone(), runtime, images.into(), clock, network));
+    let context = Arc::new(Context::new(&options, &facts, client.clone(), runtime, images, clock, network));
     let prerequisites = Prerequisites::new(&options, client.clone());
     let kept_files = Arc::new(logs::Room::new(limits::LOG_FILES_KEPT));
     let router = server::router(server::Logs { context: Arc::clone(&context), pods: cache.clone(), changes, kept_files });

@@ -25,7 +25,7 @@ use piecework::{
 use piecework_apiserver::pki::Pki;
 use piecework_client::{
     clock::{Clock, SystemClock},
-    foreign::considerate,
+    throttle::considerate,
 };
 use piecework_images::ImageStore;
 use piecework_runtime::scripted::ScriptedRuntime;

@@ -7,15 +7,16 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use crate::Api;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Event, EventSource};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time};
-use kube::{Api, Client, Error};
+use kube::{Client, Error};
 use serde_json::json;
 use tokio::time::{sleep, timeout};
 
-use super::fold::{Folds, Identity, Written, object_hash};
-use super::similar::Similar;
+use super::aggregate::Similar;
+use super::dedup::{Folds, Identity, Written, object_hash};
 use super::{EventNote, MESSAGE_LIMIT};
 use crate::backoff::RetryLimits;
 use crate::metadata_only;

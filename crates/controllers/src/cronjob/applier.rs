@@ -3,14 +3,15 @@
 //! In: the CronJob the plan was made for, the plan. Out: writes, Events after success. Never: another order, a stage after a failed one,
 //! unless that was `DeleteHistory`.
 
-use super::written::Written;
+use super::write_cache::Written;
 use crate::{
     limits::CRON_HISTORY_FAILURES,
     metrics::Metrics,
     writes::{self, Done, namespace_terminating, parameters, said},
 };
 use k8s_openapi::api::batch::v1::{CronJob, CronJobStatus, Job};
-use kube::{Api, Client, Error, api::PropagationPolicy};
+use kube::{Client, Error, api::PropagationPolicy};
+use piecework_client::Api;
 use piecework_client::{
     owner::object_reference,
     patch::{is_already_exists, is_transient},

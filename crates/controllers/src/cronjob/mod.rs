@@ -5,19 +5,20 @@
 mod applier;
 #[cfg(test)]
 mod tests;
-mod written;
+mod write_cache;
 
 use crate::{
     Options, Scope, Tasks,
     informers::{BY_OWNER, Informers},
     limits,
-    work::{Again, RETRY, until, work},
+    worker::{Again, RETRY, until, work},
     writes::said,
 };
 use applier::Applier;
 use jiff::tz::TimeZone;
 use k8s_openapi::api::batch::v1::{CronJob, Job};
-use kube::{Api, Client};
+use kube::Client;
+use piecework_client::Api;
 use piecework_client::{
     clock::Clock,
     informer::{Cache, Delta, object_key},
@@ -30,7 +31,7 @@ use piecework_reconcile::{
     ownership,
 };
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
-use written::Written;
+use write_cache::Written;
 
 /// Source component of the CronJob controller's Events (spec/jobs.md 7.7).
 pub const COMPONENT: &str = "cronjob-controller";

@@ -11,12 +11,13 @@ use crate::{
     informers::Informers,
     limits,
     metrics::Metrics,
-    work::{Again, RETRY, until, work},
+    worker::{Again, RETRY, until, work},
     writes::{self, Done},
 };
 use jiff::Timestamp;
 use k8s_openapi::api::batch::v1::Job;
-use kube::{Api, Client, api::PropagationPolicy};
+use kube::{Client, api::PropagationPolicy};
+use piecework_client::Api;
 use piecework_client::{
     clock::Clock,
     informer::{Cache, Delta, object_key},

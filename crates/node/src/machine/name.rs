@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use k8s_openapi::api::coordination::v1::{Lease, LeaseSpec};
 use k8s_openapi::api::core::v1::Node;
-use kube::Api;
+use piecework_client::Api;
 use piecework_api::node_lease::NAMESPACE;
 use piecework_client::backoff::{Backoff, RetryLimits};
-use piecework_client::complaint::plain;
+use piecework_client::error_log::plain;
 use piecework_client::patch::is_transient;
 use tokio::time::{Instant, sleep};
 

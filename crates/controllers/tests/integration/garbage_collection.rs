@@ -1,0 +1,266 @@
+//! Deletion with its cascades, and namespaces.
+
+use crate::cluster::{Cluster, PATIENCE, finished, job, list_when, object_when};
+use futures::TryStreamExt;
+use k8s_openapi::api::core::v1::{ConfigMap, Namespace, Pod};
+use kube::{
+    api::{DeleteParams, ListParams, PostParams, WatchEvent, WatchParams},
+    core::{ApiResource, DynamicObject},
+};
+use piecework_api::kinds;
+use piecework_client::Api;
+use piecework_reconcile::ownership::{TRACKING_FINALIZER, controller, has_finalizer};
+use serde_json::{Value, json};
+
+fn running(pods: &[Pod], count: usize) -> bool {
+    pods.iter().filter(|pod| pod.status.as_ref().is_some_and(|status| status.phase.as_deref() == Some("Running"))).count() == count
+}
+
+async fn gone(cluster: &Cluster, name: &str) {
+    list_when(&cluster.jobs(), |jobs| !jobs.contains_key(name)).await;
+}
+
+#[tokio::test]
+async fn background_deletion_takes_running_pods_along() {
+    let cluster = Cluster::with_node().await;
+    cluster.create_job(job("a", None, json!({"parallelism": 3, "completions": 3}))).await;
+    cluster.pods_when(|pods| running(pods, 3)).await;
+    cluster.jobs().delete("a", &DeleteParams::background()).await.unwrap();
+    gone(&cluster, "a").await;
+    cluster.pods_when(|pods| pods.is_empty()).await;
+}
+
+#[tokio::test]
+async fn foreground_deletion_waits_for_the_pods() {
+    let cluster = Cluster::with_node().await;
+    cluster.create_job(job("a", None, json!({"parallelism": 2, "completions": 2}))).await;
+    cluster.pods_when(|pods| running(pods, 2)).await;
+    cluster.jobs().delete("a", &DeleteParams::foreground()).await.unwrap();
+    gone(&cluster, "a").await;
+    assert!(cluster.pods_when(|_| true).await.is_empty(), "the Job went last");
+}
+
+#[tokio::test]
+async fn orphans_stay_and_a_new_job_adopts_them() {
+    let cluster = Cluster::with_node().await;
+    let old = cluster.create_job(job("old", None, json!({}))).await;
+    cluster.pods_when(|pods| running(pods, 1)).await;
+    cluster.jobs().delete("old", &DeleteParams::orphan()).await.unwrap();
+    gone(&cluster, "old").await;
+    let free = |pod: &Pod| {
+        controller(&pod.metadata).is_none()
+            && !has_finalizer(&pod.metadata, TRACKING_FINALIZER)
+            && pod.metadata.deletion_timestamp.is_none()
+    };
+    let pods = cluster.pods_when(|pods| pods.len() == 1 && free(&pods[0])).await;
+    let spec = old.spec.unwrap();
+    let labels = spec.template.metadata.unwrap().labels;
+    let mut new = job("new", None, json!({"manualSelector": true, "selector": spec.selector}));
+    new["spec"]["template"]["metadata"]["labels"] = json!(labels);
+    cluster.create_job(new).await;
+    let name = pods[0].metadata.name.clone().unwrap();
+    let adopted = object_when(&cluster.pods(), &name, |pod| controller(&pod.metadata).is_some_and(|owner| owner.name == "new")).await;
+    assert!(has_finalizer(&adopted.metadata, TRACKING_FINALIZER));
+    cluster.job_when("new", |job| job.status.as_ref().is_some_and(|status| status.active == Some(1))).await;
+    assert_eq!(cluster.pods_when(|_| true).await.len(), 1);
+}
+
+#[tokio::test]
+async fn deleting_pods_of_a_finished_job_changes_nothing() {
+    let cluster = Cluster::with_node().await;
+    cluster.create_job(job("a", Some(0), json!({}))).await;
+    let before = cluster.job_when("a", finished).await;
+    let pod = cluster.pods_when(|pods| pods.len() == 1).await.remove(0);
+    cluster.pods().delete(pod.metadata.name.as_ref().unwrap(), &DeleteParams::default()).await.unwrap();
+    cluster.pods_when(|pods| pods.is_empty()).await;
+    // A second Job completes after the first one saw the deletion, in the same queue.
+    cluster.create_job(job("b", Some(0), json!({}))).await;
+    cluster.job_when("b", finished).await;
+    assert_eq!(cluster.jobs().get("a").await.unwrap(), before);
+}
+
+#[tokio::test]
+async fn a_namespace_is_emptied() {
+    let cluster = Cluster::with_node().await;
+    let namespaces: Api<Namespace> = Api::all(cluster.client.clone());
+    let namespace = piecework_codec::from_value(json!({"metadata": {"name": "work"}})).unwrap();
+    namespaces.create(&PostParams::default(), &namespace).await.unwrap();
+    let jobs: Api<k8s_openapi::api::batch::v1::Job> = Api::namespaced(cluster.client.clone(), "work");
+    jobs.create(&PostParams::default(), &piecework_codec::from_value(job("a", None, json!({"parallelism": 2, "completions": 2}))).unwrap())
+        .await
+        .unwrap();
+    let pods: Api<Pod> = Api::namespaced(cluster.client.clone(), "work");
+    list_when(&pods, |pods| running(&pods.values().cloned().collect::<Vec<_>>(), 2)).await;
+    let roles: Api<k8s_openapi::api::rbac::v1::Role> = Api::namespaced(cluster.client.clone(), "work");
+    for name in ["read only", "who?", "a#b"] {
+        roles.create(&PostParams::default(), &piecework_codec::from_value(json!({"metadata": {"name": name}})).unwrap()).await.unwrap();
+    }
+    namespaces.delete("work", &DeleteParams::default()).await.unwrap();
+    list_when(&namespaces, |all| !all.contains_key("work")).await;
+    assert!(pods.list(&Default::default()).await.unwrap().items.is_empty());
+    assert!(jobs.list(&Default::default()).await.unwrap().items.is_empty());
+}
+
+/// An object of every kind, without its metadata.
+fn samples() -> Vec<(&'static str, &'static str, Value)> {
+    let template = json!({"spec": {"restartPolicy": "Never", "containers": [{"name": "c", "image": "i"}]}});
+    let role = |kind: &str| json!({"roleRef": {"apiGroup": "rbac.authorization.k8s.io", "kind": kind, "name": "r"}});
+    let size = json!({"storage": "1Gi"});
+    vec![
+        ("v1", "ConfigMap", json!({})),
+        ("v1", "Endpoints", json!({})),
+        ("v1", "Event", json!({"involvedObject": {"kind": "Pod", "namespace": "default", "name": "p"}})),
+        ("v1", "LimitRange", json!({"spec": {"limits": []}})),
+        ("v1", "Namespace", json!({})),
+        ("v1", "Node", json!({})),
+        ("v1", "PersistentVolumeClaim", json!({"spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": size}}})),
+        ("v1", "PersistentVolume", json!({"spec": {"accessModes": ["ReadWriteOnce"], "capacity": size, "hostPath": {"path": "/x"}}})),
+        ("v1", "Pod", template.clone()),
+        ("v1", "PodTemplate", json!({"template": template})),
+        ("v1", "ResourceQuota", json!({"spec": {}})),
+        ("v1", "Secret", json!({})),
+        ("v1", "ServiceAccount", json!({})),
+        ("v1", "Service", json!({"spec": {"ports": [{"port": 80}]}})),
+        ("batch/v1", "Job", json!({"spec": {"template": template}})),
+        ("batch/v1", "CronJob", json!({"spec": {"schedule": "@yearly", "jobTemplate": {"spec": {"template": template}}}})),
+        ("coordination.k8s.io/v1", "Lease", json!({"spec": {}})),
+        ("policy/v1", "PodDisruptionBudget", json!({"spec": {}})),
+        ("rbac.authorization.k8s.io/v1", "Role", json!({"rules": []})),
+        ("rbac.authorization.k8s.io/v1", "RoleBinding", role("Role")),
+        ("rbac.authorization.k8s.io/v1", "ClusterRole", json!({"rules": []})),
+        ("rbac.authorization.k8s.io/v1", "ClusterRoleBinding", role("ClusterRole")),
+        ("discovery.k8s.io/v1", "EndpointSlice", json!({"addressType": "IPv4", "endpoints": []})),
+        ("scheduling.k8s.io/v1", "PriorityClass", json!({"value": 1})),
+        ("storage.k8s.io/v1", "StorageClass", json!({"provisioner": "p"})),
+    ]
+}
+
+async fn until_gone(api: &Api<DynamicObject>, name: &str) {
+    let only = format!("metadata.name={name}");
+    let list = api.list(&ListParams::default().fields(&only)).await.unwrap();
+    if list.items.is_empty() {
+        return;
+    }
+    let from = list.metadata.resource_version.unwrap();
+    let mut changes = std::pin::pin!(api.watch(&WatchParams::default().fields(&only), &from).await.unwrap());
+    loop {
+        let change = tokio::time::timeout(PATIENCE, changes.try_next()).await;
+        let change = change.unwrap_or_else(|_| panic!("still there: {:?}", list.items));
+        if let Some(WatchEvent::Deleted(_)) = change.unwrap() {
+            return;
+        }
+    }
+}
+
+/// Foreground and orphaning leave a finalizer that only the garbage collector removes: it must know every kind.
+#[tokio::test]
+async fn objects_of_every_kind_go_with_every_policy() {
+    let cluster = Cluster::start().await;
+    // An Event of the newer group is the same object; a certificate request needs a key, and is followed like any kind without a type here.
+    let apart = [("events.k8s.io", "Event"), ("certificates.k8s.io", "CertificateSigningRequest")];
+    let samples = samples();
+    assert_eq!(samples.len() + apart.len(), kinds::kinds().len());
+    for (policy, parameters) in [("foreground", DeleteParams::foreground()), ("orphan", DeleteParams::orphan())] {
+        for (api_version, kind_name, body) in &samples {
+            let kind = kinds::by_kind(api_version, kind_name).unwrap();
+            let resource = ApiResource {
+                group: kind.group.into(),
+                version: kind.version.into(),
+                api_version: kind.api_version(),
+                kind: kind.kind.into(),
+                plural: kind.plural.into(),
+            };
+            let client = cluster.client.clone();
+            let api: Api<DynamicObject> =
+                if kind.namespaced() { Api::namespaced_with(client, "default", &resource) } else { Api::all_with(client, &resource) };
+            let mut object = body.clone();
+            (object["apiVersion"], object["kind"]) = (json!(api_version), json!(kind_name));
+            object["metadata"] = json!({"name": policy});
+            api.create(&PostParams::default(), &piecework_codec::from_value(object).unwrap()).await.unwrap();
+            api.delete(policy, &parameters).await.unwrap();
+            until_gone(&api, policy).await;
+        }
+    }
+}
+
+#[tokio::test]
+async fn owners_in_a_circle_go_together() {
+    let cluster = Cluster::start().await;
+    let api: Api<ConfigMap> = Api::default_namespaced(cluster.client.clone());
+    let create = async |name: &str| {
+        let object = piecework_codec::from_value(json!({"metadata": {"name": name}})).unwrap();
+        api.create(&PostParams::default(), &object).await.unwrap()
+    };
+    let (one, other) = (create("one").await, create("other").await);
+    for (mut owned, owner) in [(one.clone(), &other), (other.clone(), &one)] {
+        let (name, uid) = (&owner.metadata.name, &owner.metadata.uid);
+        let reference = json!({"apiVersion": "v1", "kind": "ConfigMap", "name": name, "uid": uid, "blockOwnerDeletion": true});
+        owned.metadata.owner_references = serde_json::from_value(json!([reference])).unwrap();
+        let name = owned.metadata.name.clone().unwrap();
+        api.replace(&name, &PostParams::default(), &owned).await.unwrap();
+    }
+    api.delete("one", &DeleteParams::foreground()).await.unwrap();
+    list_when(&api, |all| !all.contains_key("one") && !all.contains_key("other")).await;
+}
+
+#[tokio::test]
+async fn no_deletion_waits_for_itself_or_for_who_does_not_name_it() {
+    let mut cluster = Cluster::start().await;
+    cluster.stop_controllers();
+    let api: Api<ConfigMap> = Api::default_namespaced(cluster.client.clone());
+    // (object, its owner, the kind that it takes that for)
+    let rows = [("a", "b", "ConfigMap"), ("b", "a", "ConfigMap"), ("own", "own", "ConfigMap"), ("mistaken", "own", "Map")];
+    for (name, ..) in rows {
+        api.create(&PostParams::default(), &piecework_codec::from_value(json!({"metadata": {"name": name}})).unwrap()).await.unwrap();
+    }
+    for (name, owner, kind) in rows {
+        let uid = api.get(owner).await.unwrap().metadata.uid;
+        let reference = json!({"apiVersion": "v1", "kind": kind, "name": owner, "uid": uid, "blockOwnerDeletion": true});
+        api.patch(name, &Default::default(), &kube::api::Patch::Merge(json!({"metadata": {"ownerReferences": [reference]}})))
+            .await
+            .unwrap();
+    }
+    for name in ["a", "b", "own"] {
+        api.delete(name, &DeleteParams::foreground()).await.unwrap();
+    }
+    cluster.restart_controllers();
+    list_when(&api, |all| ["a", "b", "own"].iter().all(|name| !all.contains_key(*name))).await;
+}
+
+/// spec/api.md 6.6: such an owner counts as absent, and whoever wrote the reference is told.
+#[tokio::test]
+async fn an_owner_in_another_namespace_is_none() {
+    let cluster = Cluster::start().await;
+    let namespaces: Api<Namespace> = Api::all(cluster.client.clone());
+    let namespace = piecework_codec::from_value(json!({"metadata": {"name": "work"}})).unwrap();
+    namespaces.create(&PostParams::default(), &namespace).await.unwrap();
+    let there: Api<ConfigMap> = Api::namespaced(cluster.client.clone(), "work");
+    let owner =
+        there.create(&PostParams::default(), &piecework_codec::from_value(json!({"metadata": {"name": "owner"}})).unwrap()).await.unwrap();
+    let here: Api<ConfigMap> = Api::default_namespaced(cluster.client.clone());
+    let reference = json!({"apiVersion": "v1", "kind": "ConfigMap", "name": "owner", "uid": owner.metadata.uid});
+    let owned = piecework_codec::from_value(json!({"metadata": {"name": "owned", "ownerReferences": [reference]}})).unwrap();
+    here.create(&PostParams::default(), &owned).await.unwrap();
+    list_when(&here, |all| !all.contains_key("owned")).await;
+    assert!(cluster.told("OwnerRefInvalidNamespace").await.ends_with("does not exist in namespace \"default\""));
+}
+
+#[tokio::test]
+async fn an_object_without_a_namespace_has_no_owner_in_one() {
+    let cluster = Cluster::start().await;
+    let owners: Api<ConfigMap> = Api::default_namespaced(cluster.client.clone());
+    let owner =
+        owners.create(&PostParams::default(), &piecework_codec::from_value(json!({"metadata": {"name": "owner"}})).unwrap()).await.unwrap();
+    let uid = owner.metadata.uid.unwrap();
+    // When this one is gone, the collector has seen the owner, too.
+    let absent = json!({"apiVersion": "v1", "kind": "ConfigMap", "name": "absent", "uid": "absent"});
+    let later = piecework_codec::from_value(json!({"metadata": {"name": "later", "ownerReferences": [absent]}})).unwrap();
+    owners.create(&PostParams::default(), &later).await.unwrap();
+    list_when(&owners, |all| !all.contains_key("later")).await;
+    let reference = json!({"apiVersion": "v1", "kind": "ConfigMap", "name": "owner", "uid": uid});
+    let owned = piecework_codec::from_value(json!({"metadata": {"name": "owned", "ownerReferences": [reference]}})).unwrap();
+    let namespaces: Api<Namespace> = Api::all(cluster.client.clone());
+    namespaces.create(&PostParams::default(), &owned).await.unwrap();
+    let expected = format!("ownerRef [v1/ConfigMap, namespace: , name: owner, uid: {uid}] does not exist in namespace \"\"");
+    assert_eq!(cluster.told("OwnerRefInvalidNamespace").await, expected);
+}
