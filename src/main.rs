@@ -17,7 +17,6 @@ mod house;
 mod idle_memory;
 mod image;
 mod kubeconfig;
-mod log_queue;
 mod memory_limit;
 mod node_directory;
 mod node_options;
@@ -42,10 +41,10 @@ use std::{
 };
 
 use clap::Parser;
-use piecework_telemetry::format_error_chain;
+use piecework_telemetry::{LogQueue, format_error_chain};
 use tracing_subscriber::{layer::SubscriberExt, util::SubscriberInitExt};
 
-use crate::{arguments::Command, crash_point::CrashPoint, log_queue::LogQueue};
+use crate::{arguments::Command, crash_point::CrashPoint};
 
 /// How long work that blocks may go on when everything else has ended.
 const LAST_WORK_TIMEOUT: Duration = Duration::from_secs(10);
