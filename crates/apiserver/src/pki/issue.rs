@@ -3,10 +3,15 @@
 //! In: names and the present instant. Out: certificate parameters, signed PEM. Never: a file; a key kept.
 
 use jiff::{SignedDuration, Timestamp, tz::TimeZone};
+use pkcs8::{
+    PrivateKeyInfoRef,
+    der::{Decode, Encode},
+};
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose,
     PKCS_ECDSA_P256_SHA256,
 };
+use sec1::{EcParameters, EcPrivateKey};
 use x509_parser::prelude::{FromDer, X509Certificate};
 
 use super::{Error, error::invalid, pem};
@@ -63,22 +68,15 @@ pub(super) fn server(names: &[String], now: Timestamp) -> Result<CertificatePara
 pub(super) fn sign(params: &CertificateParams, issuer: &Issuer<'_, KeyPair>) -> Result<(String, String), Error> {
     let key = generate()?;
     let certificate = params.signed_by(&key, issuer).map_err(invalid("certificate"))?;
-    Ok((certificate.pem(), ec_private_key(&key)?))
+    Ok((certificate.pem(), encode_sec1(&key).map_err(invalid("private key"))?))
 }
 
-/// A P-256 key as RFC 5915 writes it, in PEM: clients in Java take the general form, PKCS #8, for one of RSA. Other clients read both.
-fn ec_private_key(key: &KeyPair) -> Result<String, Error> {
-    /// Version 1, then 32 bytes: the beginning of the same structure inside PKCS #8.
-    const BEGIN: [u8; 5] = [0x02, 0x01, 0x01, 0x04, 0x20];
-    /// The curve's name, then 65 bytes of the public key.
-    const CURVE_AND_POINT: [u8; 17] =
-        [0xa0, 0x0a, 0x06, 0x08, 0x2a, 0x86, 0x48, 0xce, 0x3d, 0x03, 0x01, 0x07, 0xa1, 0x44, 0x03, 0x42, 0x00];
-    let general = key.serialize_der();
-    let secret = general.windows(BEGIN.len()).position(|bytes| bytes == BEGIN).and_then(|at| general.get(at..at + BEGIN.len() + 32));
-    let secret = secret.ok_or("not of the curve P-256").map_err(invalid("private key"))?;
-    let content = [secret, &CURVE_AND_POINT, key.public_key_raw()].concat();
-    let length = u8::try_from(content.len()).map_err(invalid("private key"))?;
-    Ok(pem("EC PRIVATE KEY", &[&[0x30, length], &content[..]].concat()))
+/// Encodes a key as SEC1 PEM (RFC 5915), because Java clients assume that a PKCS #8 key is RSA.
+fn encode_sec1(key: &KeyPair) -> pkcs8::Result<String> {
+    let info = PrivateKeyInfoRef::try_from(key.serialized_der())?;
+    let mut sec1 = EcPrivateKey::from_der(info.private_key.as_bytes())?;
+    sec1.parameters = Some(EcParameters::NamedCurve(info.algorithm.parameters_oid()?));
+    Ok(pem("EC PRIVATE KEY", &sec1.to_der()?))
 }
 
 fn generate() -> Result<KeyPair, Error> {

@@ -25,7 +25,6 @@ use std::{
     sync::Arc,
 };
 
-use base64::{Engine, engine::general_purpose::STANDARD};
 use jiff::Timestamp;
 use rcgen::{CertificateParams, Issuer, KeyPair};
 use rustls::{
@@ -239,10 +238,8 @@ fn certificate_der(pem: &str) -> Result<CertificateDer<'static>, Error> {
 }
 
 fn pem(label: &str, der: &[u8]) -> String {
-    const LINE: usize = 64;
-    let text = STANDARD.encode(der);
-    let lines: Vec<&str> = text.as_bytes().chunks(LINE).filter_map(|line| std::str::from_utf8(line).ok()).collect();
-    format!("-----BEGIN {label}-----\n{}\n-----END {label}-----\n", lines.join("\n"))
+    let config = ::pem::EncodeConfig::new().set_line_ending(::pem::LineEnding::LF);
+    ::pem::encode_config(&::pem::Pem::new(label, der), config)
 }
 
 fn key_der(pem: &str) -> Result<PrivateKeyDer<'static>, Error> {

@@ -4,6 +4,7 @@
 
 use std::os::unix::fs::PermissionsExt;
 
+use base64::{Engine, engine::general_purpose::STANDARD};
 use x509_parser::prelude::FromDer;
 
 use super::*;
@@ -90,6 +91,17 @@ fn the_subject_is_the_identity() {
     key.verify(parsed.tbs_certificate.as_ref(), parsed.signature_value.data.as_ref()).unwrap();
     assert!(pki.client_certificate("u", &vec!["g"; subject::MAX_GROUPS + 1]).is_err());
     assert!(pki.client_certificate("", &[]).is_err());
+}
+
+#[test]
+fn issues_client_certificates_with_an_unset_clock() {
+    let dir = tempfile::tempdir().unwrap();
+    let pki = Pki::open(dir.path()).unwrap();
+    let (certificate, _) = pki.sign_client("ann", &["a", "b"], Timestamp::UNIX_EPOCH).unwrap();
+    let der = certificate_der(&certificate).unwrap();
+    let (_, parsed) = x509_parser::parse_x509_certificate(&der).unwrap();
+    assert_eq!(parsed.subject().to_string(), "O=a, O=b, CN=ann");
+    assert!(parsed.validity().not_before.timestamp() < 0);
 }
 
 #[test]

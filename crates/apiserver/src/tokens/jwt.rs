@@ -1,62 +1,61 @@
-//! JSON Web Signatures in their compact form (RFC 7515).
+//! Signs and verifies ServiceAccount tokens as JWTs (RFC 7519).
 //!
-//! In: claims, or a text that a caller sent. Out: the text, or claims that our key signed. Never: an algorithm other than the key's own (so
-//! no
-//! `none`), a judgement on the claims.
+//! Only ES256 signatures by the server's own key are accepted. The caller checks lifetime and
+//! audience with [`Claims::accepted`], which uses the server's injected clock.
 
-use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
-use piecework_json::json;
-use serde::Deserialize;
+use jsonwebtoken::{Algorithm, Header, Validation};
 
 use super::{INVALID, ISSUER, claims::Claims};
-use crate::pki::{TOKEN_ALGORITHM, TokenKey};
+use crate::pki::TokenKey;
 
 /// Longest token that is looked at, in bytes.
 pub const MAX_TOKEN_BYTES: usize = 16 * 1024;
 
-#[derive(Deserialize)]
-struct Header {
-    alg: String,
-    kid: String,
-}
-
+/// Signs `claims` and returns the token.
 pub(super) fn encode(key: &TokenKey, claims: &Claims) -> Result<String, String> {
-    let header = json!({"alg": TOKEN_ALGORITHM, "kid": key.id()}).to_string();
-    let claims = serde_json::to_vec(claims).map_err(|error| error.to_string())?;
-    let signed = format!("{}.{}", URL_SAFE_NO_PAD.encode(header), URL_SAFE_NO_PAD.encode(claims));
-    let signature = key.sign(signed.as_bytes()).map_err(|error| error.to_string())?;
-    Ok(format!("{signed}.{}", URL_SAFE_NO_PAD.encode(signature)))
+    // Kubernetes omits `typ`.
+    let header = Header { typ: None, kid: Some(key.id().to_owned()), ..Header::new(Algorithm::ES256) };
+    jsonwebtoken::encode(&header, claims, key.encoding_key()).map_err(|error| format!("failed to sign the token: {error}"))
 }
 
-/// What our key signed; or, in upstream's words, why there is nothing.
+/// Verifies the issuer and signature of `token`. Error messages match those of Kubernetes.
 pub(super) fn decode(key: &TokenKey, token: &str) -> Result<Claims, &'static str> {
-    let Some((header, claims, signed, signature)) = parts(token).filter(|(_, claims, ..)| claims.iss == ISSUER) else {
+    if token.len() > MAX_TOKEN_BYTES {
         return Err(INVALID);
-    };
-    if header.kid != key.id() {
+    }
+    if read_key_id(key, token).ok_or(INVALID)? != key.id() {
         return Err("invalid signature, no keys found");
     }
-    if header.alg != TOKEN_ALGORITHM || !key.verifies(signed.as_bytes(), &signature) {
-        return Err("go-jose/go-jose: error in cryptographic primitive");
-    }
-    Ok(claims)
+    jsonwebtoken::decode(token, &key.decoding_key(), &build_validation())
+        .map(|token| token.claims)
+        .map_err(|_| "go-jose/go-jose: error in cryptographic primitive")
 }
 
-/// Header, claims, the text that is signed, and its signature; nothing of it was checked.
-fn parts(token: &str) -> Option<(Header, Claims, &str, Vec<u8>)> {
-    if token.len() > MAX_TOKEN_BYTES {
-        return None;
-    }
-    let (signed, signature) = token.rsplit_once('.')?;
-    let (header, claims) = signed.split_once('.')?;
-    let header = serde_json::from_slice(&URL_SAFE_NO_PAD.decode(header).ok()?).ok()?;
-    let claims = serde_json::from_slice(&URL_SAFE_NO_PAD.decode(claims).ok()?).ok()?;
-    Some((header, claims, signed, URL_SAFE_NO_PAD.decode(signature).ok()?))
+/// Returns the unverified key ID, or `None` if `token` is malformed or names another issuer.
+fn read_key_id(key: &TokenKey, token: &str) -> Option<String> {
+    let mut validation = build_validation();
+    validation.insecure_disable_signature_validation();
+    jsonwebtoken::decode::<Claims>(token, &key.decoding_key(), &validation).ok()?.header.kid
+}
+
+fn build_validation() -> Validation {
+    let mut validation = Validation::new(Algorithm::ES256);
+    validation.set_issuer(&[ISSUER]);
+    validation.set_required_spec_claims(&["iss"]);
+    validation.validate_aud = false;
+    // These two checks would read the system clock.
+    validation.validate_exp = false;
+    validation.validate_nbf = false;
+    validation
 }
 
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests {
+    use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
+    use jsonwebtoken::EncodingKey;
+    use piecework_json::json;
+
     use super::*;
     use crate::{
         pki::Pki,
@@ -89,9 +88,17 @@ mod tests {
         // The same key read again from its file.
         assert_eq!(decode(&Pki::open(here.path()).unwrap().token_key().unwrap(), &token).as_ref(), Ok(&claims));
         let parts: Vec<&str> = token.split('.').collect();
+        // Tokens that are already in use have exactly this header.
+        assert_eq!(parts[0], URL_SAFE_NO_PAD.encode(json!({"alg": "ES256", "kid": key.id()}).to_string()));
+        // Algorithm confusion: an HMAC whose secret is the published key.
+        let coordinate = |name: &str| URL_SAFE_NO_PAD.decode(key.jwk()[name].as_str().unwrap()).unwrap();
+        let public_key = EncodingKey::from_secret(&[vec![4], coordinate("x"), coordinate("y")].concat());
+        let hmac = Header { kid: Some(key.id().into()), ..Header::new(Algorithm::HS256) };
         let none = URL_SAFE_NO_PAD.encode(json!({"alg": "none", "kid": key.id()}).to_string());
         let changed = URL_SAFE_NO_PAD.encode(serde_json::to_vec(&Claims { exp: 9, ..claims.clone() }).unwrap());
         let forged = [
+            jsonwebtoken::encode(&hmac, &claims, &public_key).unwrap(),
+            encode(&key, &Claims { iss: "https://example.com".into(), ..claims.clone() }).unwrap(),
             encode(&other, &claims).unwrap(),
             format!("{}.{changed}.{}", parts[0], parts[2]),
             format!("{none}.{}.", parts[1]),
