@@ -366,7 +366,8 @@ fn the_dashboard_shows_metrics_that_exist() {
         }
     }
     assert!(shown.len() > 10, "only {} metrics are shown", shown.len());
-    let broken = shown.into_iter().filter(|name| !code.contains(name.as_str())).collect();
+    // Counters are registered without their `_total` suffix.
+    let broken = shown.into_iter().filter(|name| !code.contains(&format!("\"{}\"", name.trim_end_matches("_total")))).collect();
     check("the dashboard shows metrics that exist", broken);
 }
 

@@ -92,13 +92,13 @@ fn limit(state: &State) -> usize {
 
 /// What is held and its limits, in the Prometheus text format.
 pub(crate) fn metrics(state: &State) -> String {
-    let gauge = |name: &str, help: &str, bytes: usize| format!("# HELP {name} {help}\n# TYPE {name} gauge\n{name} {bytes}\n");
+    let gauge = |name: &str, help: &str, bytes: usize| piecework_telemetry::metrics::encode_gauge(name, help, bytes as u64);
     let memory = state.memory_limit.get().map(|memory| {
-        gauge("piecework_memory_bytes", "What the process holds, without files.", (memory.held)())
-            + &gauge("piecework_memory_limit_bytes", "From where on the memory counts as full.", memory.bytes)
+        gauge("piecework_memory_bytes", "Process memory, excluding file-backed pages", (memory.held)())
+            + &gauge("piecework_memory_limit_bytes", "Memory usage at which writes are restricted", memory.bytes)
     });
-    gauge("piecework_store_bytes", "What the present objects take.", state.store.held("").all)
-        + &gauge("piecework_store_limit_bytes", "From where on the store counts as full.", limit(state))
+    gauge("piecework_store_bytes", "Total size of the stored objects", state.store.held("").all)
+        + &gauge("piecework_store_limit_bytes", "Store size at which writes are restricted", limit(state))
         + &memory.unwrap_or_default()
 }
 

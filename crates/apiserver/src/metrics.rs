@@ -1,12 +1,15 @@
-//! Counters of requests in the Prometheus text format (spec/api.md 8).
+//! Request metrics of the API server (spec/api.md 8).
 //!
-//! In: one observation per finished request. Out: the text of `/metrics`. Never: a label with unbounded values (names, paths, users).
+//! Label values come from the registry of kinds and other fixed sets, so clients cannot create an
+//! unbounded number of series.
 
-use std::{
-    collections::BTreeMap,
-    fmt::Write,
-    sync::{Mutex, PoisonError},
-    time::Duration,
+use std::time::Duration;
+
+use piecework_telemetry::metrics::{encode, encode_gauge, register};
+use prometheus_client::{
+    encoding::EncodeLabelSet,
+    metrics::{counter::Counter, family::Family, histogram::Histogram},
+    registry::Registry,
 };
 
 use crate::{path::Target, verb::Verb};
@@ -14,9 +17,9 @@ use crate::{path::Target, verb::Verb};
 /// Upper bounds of the duration histogram, in seconds.
 const BOUNDS: [f64; 12] = [0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.5, 1.0, 5.0, 60.0];
 
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct Labels {
-    verb: Verb,
+    verb: String,
     group: &'static str,
     version: &'static str,
     resource: &'static str,
@@ -24,24 +27,18 @@ struct Labels {
     scope: &'static str,
 }
 
-#[derive(Debug, Clone, Default)]
-struct Histogram {
-    buckets: [u64; BOUNDS.len()],
-    count: u64,
-    seconds: f64,
-}
+type CodeLabel = [(&'static str, u16); 1];
 
-#[derive(Debug, Default)]
-struct Observed {
-    by_code: BTreeMap<u16, u64>,
-    durations: Histogram,
+/// The request metrics of one server.
+#[derive(Debug)]
+pub(crate) struct Metrics {
+    registry: Registry,
+    requests: Family<(Labels, CodeLabel), Counter>,
+    durations: Family<Labels, Histogram>,
 }
-
-/// The counters of one server.
-#[derive(Debug, Default)]
-pub(crate) struct Metrics(Mutex<BTreeMap<Labels, Observed>>);
 
 fn labels(target: &Target, verb: Verb) -> Labels {
+    let verb = verb.name().to_ascii_uppercase();
     match target {
         Target::Resource(path) => Labels {
             verb,
@@ -68,62 +65,42 @@ fn labels(target: &Target, verb: Verb) -> Labels {
     }
 }
 
-impl Metrics {
-    pub(crate) fn observe(&self, target: &Target, verb: Verb, code: u16, elapsed: Duration) {
-        let labels = labels(target, verb);
-        let mut observed = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let Observed { by_code, durations: histogram } = observed.entry(labels).or_default();
-        *by_code.entry(code).or_default() += 1;
-        let seconds = elapsed.as_secs_f64();
-        histogram.count += 1;
-        histogram.seconds += seconds;
-        for (bucket, bound) in histogram.buckets.iter_mut().zip(BOUNDS) {
-            *bucket += u64::from(seconds <= bound);
+impl Default for Metrics {
+    fn default() -> Self {
+        let mut registry = Registry::default();
+        Self {
+            requests: register(
+                &mut registry,
+                "apiserver_request",
+                "API requests by verb, resource and HTTP status code",
+                Family::default(),
+            ),
+            durations: register(
+                &mut registry,
+                "apiserver_request_duration_seconds",
+                "Time from receiving a request to sending the response headers",
+                Family::<_, _>::new_with_constructor(|| Histogram::new(BOUNDS)),
+            ),
+            registry,
         }
-    }
-
-    /// The exposition text.
-    pub(crate) fn text(&self, revision: Option<u64>) -> String {
-        let observed = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let mut out = String::new();
-        out.push_str("# HELP apiserver_request_total Requests by verb, resource and code.\n# TYPE apiserver_request_total counter\n");
-        for (labels, Observed { by_code, .. }) in &*observed {
-            for (code, count) in by_code {
-                let _ = writeln!(out, "apiserver_request_total{{{},code=\"{code}\"}} {count}", labels.text());
-            }
-        }
-        out.push_str("# HELP apiserver_request_duration_seconds Time until the response head, by verb and resource.\n");
-        out.push_str("# TYPE apiserver_request_duration_seconds histogram\n");
-        for (labels, Observed { durations: histogram, .. }) in &*observed {
-            let labels = labels.text();
-            for (bucket, bound) in histogram.buckets.iter().zip(BOUNDS) {
-                let _ = writeln!(out, "apiserver_request_duration_seconds_bucket{{{labels},le=\"{bound}\"}} {bucket}");
-            }
-            let _ = writeln!(out, "apiserver_request_duration_seconds_bucket{{{labels},le=\"+Inf\"}} {}", histogram.count);
-            let _ = writeln!(out, "apiserver_request_duration_seconds_sum{{{labels}}} {}", histogram.seconds);
-            let _ = writeln!(out, "apiserver_request_duration_seconds_count{{{labels}}} {}", histogram.count);
-        }
-        if let Some(revision) = revision {
-            out.push_str(
-                "# HELP piecework_store_revision Revision of the newest committed transaction.\n# TYPE piecework_store_revision gauge\n",
-            );
-            let _ = writeln!(out, "piecework_store_revision {revision}");
-        }
-        out
     }
 }
 
-impl Labels {
-    fn text(&self) -> String {
-        format!(
-            "verb=\"{}\",group=\"{}\",version=\"{}\",resource=\"{}\",subresource=\"{}\",scope=\"{}\"",
-            self.verb.name().to_ascii_uppercase(),
-            self.group,
-            self.version,
-            self.resource,
-            self.subresource,
-            self.scope
-        )
+impl Metrics {
+    /// Records a request whose response headers were ready after `elapsed`.
+    pub(crate) fn observe(&self, target: &Target, verb: Verb, code: u16, elapsed: Duration) {
+        let labels = labels(target, verb);
+        self.durations.get_or_create(&labels).observe(elapsed.as_secs_f64());
+        self.requests.get_or_create(&(labels, [("code", code)])).inc();
+    }
+
+    /// Encodes the request metrics and, if known, the store's `revision`.
+    pub(crate) fn text(&self, revision: Option<u64>) -> String {
+        let mut text = encode(&self.registry);
+        if let Some(revision) = revision {
+            text += &encode_gauge("piecework_store_revision", "Revision of the latest committed transaction", revision);
+        }
+        text
     }
 }
 

@@ -1,112 +1,101 @@
-//! Counters of the controllers under their upstream names, in the Prometheus text format (spec/jobs.md 5.2).
+//! Controller metrics, with the names, labels and buckets of Kubernetes (spec/jobs.md 5.2).
 //!
-//! In: observations of the shells. Out: text that the process shows beside the API server's own. Never: a label with unbounded values
-//! (names, UIDs), except the manager of foreign Jobs, of which only the first `MANAGERS` are told apart.
+//! Every label has a bounded set of values. The two that users control, the failure reason and
+//! `spec.managedBy`, fall back to a catch-all value.
 
 use std::{
-    collections::BTreeMap,
-    fmt::Write,
-    sync::{Mutex, MutexGuard, PoisonError},
+    collections::BTreeSet,
+    sync::{Mutex, PoisonError},
     time::Duration,
+};
+
+use piecework_telemetry::metrics::{encode, register};
+use prometheus_client::{
+    metrics::{
+        counter::Counter,
+        family::Family,
+        histogram::{Histogram, exponential_buckets},
+    },
+    registry::Registry,
 };
 
 /// Foreign values of `spec.managedBy` that get a counter of their own; the rest share one named `other`.
 pub const MANAGERS: usize = 100;
 
-/// One family: name, help, and for histograms the bounds of its buckets.
-struct Family {
-    name: &'static str,
-    help: &'static str,
-    bounds: Option<Bounds>,
-}
-
-/// The first bound in seconds, and how many there are; each is twice the one before.
-#[derive(Debug, Clone, Copy)]
-struct Bounds {
-    first: f64,
-    count: usize,
-}
-
 /// The reasons for which this controller lets a Job fail. Whoever writes a status may make up others, and each would be a label for ever.
 const FAILURES: [&str; 5] = ["BackoffLimitExceeded", "DeadlineExceeded", "FailedIndexes", "MaxFailedIndexesExceeded", "PodFailurePolicy"];
 
-const fn counter(name: &'static str, help: &'static str) -> Family {
-    Family { name, help, bounds: None }
+type Labels = Vec<(&'static str, String)>;
+type Counters = Family<Labels, Counter>;
+type Histograms = Family<Labels, Histogram>;
+
+/// The metrics of all controllers in one process.
+#[derive(Debug)]
+pub struct Metrics {
+    registry: Registry,
+    syncs: Counters,
+    sync_duration: Histograms,
+    finished_jobs: Counters,
+    finished_pods: Counters,
+    policy_matches: Counters,
+    tracked_pods: Counters,
+    finished_indexes: Counters,
+    pod_creations: Counters,
+    external_jobs: Counters,
+    stale_syncs: Counters,
+    ttl_delay: Histograms,
+    cron_delay: Histograms,
+    /// Values of `spec.managedBy` that have their own series.
+    managers: Mutex<BTreeSet<String>>,
 }
 
-const fn histogram(name: &'static str, help: &'static str, first: f64, count: usize) -> Family {
-    assert!(count <= BUCKETS, "a histogram has no room for more");
-    Family { name, help, bounds: Some(Bounds { first, count }) }
+impl Default for Metrics {
+    fn default() -> Self {
+        let mut registry = Registry::default();
+        // The prefix of each help text is the metric's stability level in Kubernetes.
+        let mut counter = |name, help| register(&mut registry, name, help, Counters::default());
+        Self {
+            syncs: counter("job_controller_job_syncs", "[STABLE] Job reconciliations"),
+            finished_jobs: counter("job_controller_jobs_finished", "[STABLE] Jobs that completed or failed"),
+            finished_pods: counter("job_controller_job_pods_finished", "[STABLE] Terminated Pods counted in the status of their Job"),
+            policy_matches: counter(
+                "job_controller_pod_failures_handled_by_failure_policy",
+                "[BETA] Failed Pods that matched a Pod failure policy rule, by the rule's action",
+            ),
+            tracked_pods: counter(
+                "job_controller_terminated_pods_tracking_finalizer",
+                "[BETA] Pods that terminated with the tracking finalizer (add) or lost it (delete)",
+            ),
+            finished_indexes: counter("job_controller_job_finished_indexes", "[ALPHA] Completion indexes that succeeded or failed"),
+            pod_creations: counter("job_controller_job_pods_creation", "[ALPHA] Attempts to create a Pod for a Job, by reason and outcome"),
+            external_jobs: counter(
+                "job_controller_jobs_by_external_controller",
+                "[ALPHA] Jobs whose spec.managedBy names another controller",
+            ),
+            stale_syncs: counter("job_controller_stale_sync_skips", "[ALPHA] Job reconciliations postponed until the cache caught up"),
+            sync_duration: register(
+                &mut registry,
+                "job_controller_job_sync_duration_seconds",
+                "[STABLE] Duration of a Job reconciliation",
+                Histograms::new_with_constructor(|| Histogram::new(exponential_buckets(0.004, 2.0, 15))),
+            ),
+            ttl_delay: register(
+                &mut registry,
+                "ttl_after_finished_controller_job_deletion_duration_seconds",
+                "[ALPHA] Delay from the expiry of a Job's TTL to its deletion",
+                Histograms::new_with_constructor(|| Histogram::new(exponential_buckets(0.1, 2.0, 14))),
+            ),
+            cron_delay: register(
+                &mut registry,
+                "cronjob_controller_job_creation_skew_duration_seconds",
+                "[STABLE] Delay from a CronJob's scheduled time to the creation of its Job",
+                Histograms::new_with_constructor(|| Histogram::new(exponential_buckets(1.0, 2.0, 10))),
+            ),
+            managers: Mutex::default(),
+            registry,
+        }
+    }
 }
-
-/// Most bounds of a histogram (spec/jobs.md 5.2: 0.004 * 2^k, k = 0..14).
-const BUCKETS: usize = 15;
-
-// The texts are upstream's, with how stable each metric is there.
-const SYNCS: Family = counter("job_controller_job_syncs_total", "[STABLE] The number of job syncs");
-const SYNC_SECONDS: Family = histogram("job_controller_job_sync_duration_seconds", "[STABLE] The time it took to sync a job", 0.004, 15);
-const FINISHED: Family = counter("job_controller_jobs_finished_total", "[STABLE] The number of finished jobs");
-const PODS_FINISHED: Family =
-    counter("job_controller_job_pods_finished_total", "[STABLE] The number of finished Pods that are fully tracked");
-const POLICY: Family = counter(
-    "job_controller_pod_failures_handled_by_failure_policy_total",
-    "[BETA] The number of failed Pods handled by failure policy with\n\t\t\trespect to the failure policy action applied based on the matched\n\t\t\t\
-     rule. Possible values of the action label correspond to the\n\t\t\tpossible values for the failure policy rule action, which are:\n\t\t\t\
-     \"FailJob\", \"Ignore\" and \"Count\".",
-);
-const TRACKED: Family = counter(
-    "job_controller_terminated_pods_tracking_finalizer_total",
-    "[BETA] The number of terminated pods (phase=Failed|Succeeded)\nthat have the finalizer batch.kubernetes.io/job-tracking\n\
-     The event label can be \"add\" or \"delete\".",
-);
-const INDEXES: Family = counter(
-    "job_controller_job_finished_indexes_total",
-    "[ALPHA] The number of finished indexes. Possible values for the\n\t\t\tstatus label are: \"succeeded\", \"failed\". Possible values for the\n\t\t\t\
-     backoffLimit label are: \"perIndex\" and \"global\"",
-);
-const CREATIONS: Family = counter(
-    "job_controller_job_pods_creation_total",
-    "[ALPHA] The number of Pods created by the Job controller labelled with a reason for the Pod creation.\n\
-     This metric also distinguishes between Pods created using different PodReplacementPolicy settings.\n\
-     Possible values of the \"reason\" label are:\n\"new\", \"recreate_terminating_or_failed\", \"recreate_failed\".\n\
-     Possible values of the \"status\" label are:\n\"succeeded\", \"failed\".",
-);
-const EXTERNAL: Family =
-    counter("job_controller_jobs_by_external_controller_total", "[ALPHA] The number of Jobs managed by an external controller");
-const STALE: Family =
-    counter("job_controller_stale_sync_skips_total", "[ALPHA] Total number of Job syncs skipped due to a stale watch cache.");
-const TTL_SECONDS: Family = histogram(
-    "ttl_after_finished_controller_job_deletion_duration_seconds",
-    "[ALPHA] The time it took to delete the job since it became eligible for deletion",
-    0.1,
-    14,
-);
-const CRON_SKEW: Family = histogram(
-    "cronjob_controller_job_creation_skew_duration_seconds",
-    "[STABLE] Time between when a cronjob is scheduled to be run, and when the corresponding job is created",
-    1.0,
-    10,
-);
-
-#[derive(Debug, Clone, Default)]
-struct Histogram {
-    /// Not cumulative; the text adds them up.
-    buckets: [u64; BUCKETS],
-    count: u64,
-    seconds: f64,
-}
-
-#[derive(Debug, Default)]
-struct Observed {
-    /// By family name and rendered labels.
-    counters: BTreeMap<(&'static str, String), u64>,
-    histograms: BTreeMap<(&'static str, String), Histogram>,
-    managers: usize,
-}
-
-/// The counters of the controllers of one process.
-#[derive(Debug, Default)]
-pub struct Metrics(Mutex<Observed>);
 
 /// What a sync of a Job did, the `action` label.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -135,33 +124,11 @@ fn result(good: bool, yes: &'static str, no: &'static str) -> &'static str {
 }
 
 impl Metrics {
-    fn observed(&self) -> MutexGuard<'_, Observed> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn count(&self, family: &Family, labels: &[(&str, &str)], by: u64) {
-        if by > 0 {
-            *self.observed().counters.entry((family.name, rendered(labels))).or_default() += by;
-        }
-    }
-
-    fn time(&self, family: &Family, labels: &[(&str, &str)], took: Duration) {
-        let mut observed = self.observed();
-        let histogram = observed.histograms.entry((family.name, rendered(labels))).or_default();
-        let seconds = took.as_secs_f64();
-        histogram.count += 1;
-        histogram.seconds += seconds;
-        let fits = family.bounds.iter().flat_map(bounds).position(|bound| seconds <= bound);
-        if let Some(bucket) = fits.and_then(|place| histogram.buckets.get_mut(place)) {
-            *bucket += 1;
-        }
-    }
-
     /// One sync of a Job. `completion_mode`: `Indexed` or `NonIndexed`.
     pub fn job_synced(&self, completion_mode: &str, good: bool, action: Action, took: Duration) {
         let labels = [("completion_mode", completion_mode), ("result", result(good, "success", "error")), ("action", action.text())];
-        self.count(&SYNCS, &labels, 1);
-        self.time(&SYNC_SECONDS, &labels, took);
+        increment(&self.syncs, &labels, 1);
+        observe(&self.sync_duration, &labels, took);
     }
 
     /// `failure`: the reason of the condition `Failed`; None: the Job is complete.
@@ -171,141 +138,83 @@ impl Metrics {
             ("result", result(failure.is_none(), "succeeded", "failed")),
             ("reason", failure.map_or("", |reason| FAILURES.iter().find(|known| **known == reason).unwrap_or(&"Other"))),
         ];
-        self.count(&FINISHED, &labels, 1);
+        increment(&self.finished_jobs, &labels, 1);
     }
 
     pub fn pods_counted(&self, completion_mode: &str, succeeded: u64, failed: u64) {
         for (text, by) in [("succeeded", succeeded), ("failed", failed)] {
-            self.count(&PODS_FINISHED, &[("completion_mode", completion_mode), ("result", text)], by);
+            increment(&self.finished_pods, &[("completion_mode", completion_mode), ("result", text)], by);
         }
     }
 
     /// `action` as the rule says it: `FailJob`, `FailIndex`, `Ignore` or `Count`.
     pub fn failure_handled_by_policy(&self, action: &str) {
-        self.count(&POLICY, &[("action", action)], 1);
+        increment(&self.policy_matches, &[("action", action)], 1);
     }
 
     /// A finished Pod came with the tracking finalizer (`added`), or lost it.
     pub fn finished_pod_tracked(&self, added: bool) {
-        self.count(&TRACKED, &[("event", result(added, "add", "delete"))], 1);
+        increment(&self.tracked_pods, &[("event", result(added, "add", "delete"))], 1);
     }
 
     pub fn indexes_finished(&self, per_index: bool, succeeded: u64, failed: u64) {
         for (text, by) in [("succeeded", succeeded), ("failed", failed)] {
-            self.count(&INDEXES, &[("status", text), ("backoffLimit", result(per_index, "perIndex", "global"))], by);
+            increment(&self.finished_indexes, &[("status", text), ("backoffLimit", result(per_index, "perIndex", "global"))], by);
         }
     }
 
     /// `reason`: `new`, `recreate_terminating_or_failed` or `recreate_failed`.
     pub fn pods_created(&self, reason: &str, succeeded: u64, failed: u64) {
         for (text, by) in [("succeeded", succeeded), ("failed", failed)] {
-            self.count(&CREATIONS, &[("reason", reason), ("status", text)], by);
+            increment(&self.pod_creations, &[("reason", reason), ("status", text)], by);
         }
     }
 
     pub fn external_job_seen(&self, manager: &str) {
-        let labels = rendered(&[("controller_name", manager)]);
-        let mut observed = self.observed();
-        let known = observed.counters.contains_key(&(EXTERNAL.name, labels.clone()));
-        let labels = if known || observed.managers < MANAGERS { labels } else { rendered(&[("controller_name", "other")]) };
-        if !known {
-            observed.managers += 1;
+        let mut managers = self.managers.lock().unwrap_or_else(PoisonError::into_inner);
+        if managers.len() < MANAGERS {
+            managers.insert(manager.to_owned());
         }
-        *observed.counters.entry((EXTERNAL.name, labels)).or_default() += 1;
+        let name = if managers.contains(manager) { manager } else { "other" };
+        increment(&self.external_jobs, &[("controller_name", name)], 1);
     }
 
     pub fn stale_sync_skipped(&self) {
-        self.count(&STALE, &[], 1);
+        increment(&self.stale_syncs, &[], 1);
     }
 
     /// A Job was deleted this long after its TTL was over.
     pub fn job_cleaned_after(&self, late: Duration) {
-        self.time(&TTL_SECONDS, &[], late);
+        observe(&self.ttl_delay, &[], late);
     }
 
     /// A CronJob's Job was created this long after its planned time.
     pub fn cron_job_started_after(&self, late: Duration) {
-        self.time(&CRON_SKEW, &[], late);
+        observe(&self.cron_delay, &[], late);
     }
 
-    /// The exposition text. Every family is named, with the rows that were observed.
+    /// Encodes all metrics in the Prometheus text format.
     pub fn text(&self) -> String {
-        let observed = self.observed();
-        let mut out = String::new();
-        for family in [
-            &SYNCS,
-            &SYNC_SECONDS,
-            &FINISHED,
-            &PODS_FINISHED,
-            &POLICY,
-            &TRACKED,
-            &INDEXES,
-            &CREATIONS,
-            &EXTERNAL,
-            &STALE,
-            &TTL_SECONDS,
-            &CRON_SKEW,
-        ] {
-            match &family.bounds {
-                None => write_counters(&mut out, family, &observed),
-                Some(bounds) => write_histograms(&mut out, family, bounds, &observed),
-            }
-        }
-        out
+        encode(&self.registry)
     }
 }
 
-fn bounds(bounds: &Bounds) -> impl Iterator<Item = f64> + use<> {
-    std::iter::successors(Some(bounds.first), |bound| Some(bound * 2.0)).take(bounds.count)
-}
-
-fn head(out: &mut String, family: &Family, kind: &str) {
-    let help = family.help.replace('\\', "\\\\").replace('\n', "\\n");
-    let _ = writeln!(out, "# HELP {} {help}\n# TYPE {} {kind}", family.name, family.name);
-}
-
-fn write_counters(out: &mut String, family: &Family, observed: &Observed) {
-    head(out, family, "counter");
-    for ((name, labels), count) in observed.counters.iter().filter(|((name, _), _)| *name == family.name) {
-        let _ = writeln!(out, "{name}{} {count}", braced(labels));
+/// Adds `amount` to a counter. A zero amount does not create the series.
+fn increment(family: &Counters, labels: &[(&'static str, &str)], amount: u64) {
+    if amount > 0 {
+        family.get_or_create(&sort_labels(labels)).inc_by(amount);
     }
 }
 
-fn write_histograms(out: &mut String, family: &Family, limits: &Bounds, observed: &Observed) {
-    head(out, family, "histogram");
-    for ((name, labels), histogram) in observed.histograms.iter().filter(|((name, _), _)| *name == family.name) {
-        let separator = if labels.is_empty() { "" } else { "," };
-        let mut below = 0;
-        for (bound, bucket) in bounds(limits).zip(histogram.buckets) {
-            below += bucket;
-            let _ = writeln!(out, "{name}_bucket{{{labels}{separator}le=\"{bound}\"}} {below}");
-        }
-        let _ = writeln!(out, "{name}_bucket{{{labels}{separator}le=\"+Inf\"}} {}", histogram.count);
-        let _ = writeln!(out, "{name}_sum{} {}\n{name}_count{} {}", braced(labels), histogram.seconds, braced(labels), histogram.count);
-    }
+fn observe(family: &Histograms, labels: &[(&'static str, &str)], duration: Duration) {
+    family.get_or_create(&sort_labels(labels)).observe(duration.as_secs_f64());
 }
 
-fn braced(labels: &str) -> String {
-    if labels.is_empty() { String::new() } else { format!("{{{labels}}}") }
-}
-
-/// By name, as Prometheus' own libraries write them: people search the text for whole lines.
-fn rendered(labels: &[(&str, &str)]) -> String {
-    let mut labels = labels.to_vec();
+/// Sorts labels by name, so that lines match those of kube-controller-manager.
+fn sort_labels(labels: &[(&'static str, &str)]) -> Labels {
+    let mut labels: Labels = labels.iter().map(|&(name, value)| (name, value.to_owned())).collect();
     labels.sort_unstable();
-    let mut text = String::with_capacity(64);
-    for (name, value) in labels {
-        text.extend([if text.is_empty() { "" } else { "," }, name, "=\""]);
-        for character in value.chars() {
-            match character {
-                '\\' | '"' => text.extend(['\\', character]),
-                '\n' => text.push_str("\\n"),
-                _ => text.push(character),
-            }
-        }
-        text.push('"');
-    }
-    text
+    labels
 }
 
 #[cfg(test)]

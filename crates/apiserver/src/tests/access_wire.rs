@@ -251,6 +251,7 @@ async fn a_request_does_not_wait_for_a_flood_of_those_that_never_wait() {
     flood.next().await.unwrap().unwrap();
     other.send_request(get("/version")).await.unwrap();
     let metrics = served.server.api.state.metrics.text(None);
-    let lists = metrics.lines().find(|line| line.starts_with("apiserver_request_total{verb=\"LIST\"")).unwrap();
+    let series = r#"apiserver_request_total{verb="LIST",group="",version="v1",resource="configmaps""#;
+    let lists = metrics.lines().find(|line| line.starts_with(series)).unwrap();
     assert!(lists.rsplit(' ').next().unwrap().parse::<usize>().unwrap() < FLOOD, "{lists}");
 }

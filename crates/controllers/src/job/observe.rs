@@ -139,7 +139,9 @@ mod tests {
 
     /// The lines of the text without comments.
     fn lines(metrics: &Metrics) -> Vec<String> {
-        metrics.text().lines().filter(|line| !line.starts_with('#')).map(str::to_owned).collect()
+        let mut lines: Vec<String> = metrics.text().lines().filter(|line| !line.starts_with('#')).map(str::to_owned).collect();
+        lines.sort();
+        lines
     }
 
     fn spec(more: Value) -> Value {
@@ -168,10 +170,10 @@ mod tests {
         assert_eq!(
             lines(&metrics),
             [
-                r#"job_controller_jobs_finished_total{completion_mode="NonIndexed",reason="",result="succeeded"} 1"#,
-                r#"job_controller_jobs_finished_total{completion_mode="NonIndexed",reason="BackoffLimitExceeded",result="failed"} 1"#,
                 r#"job_controller_job_pods_finished_total{completion_mode="NonIndexed",result="failed"} 3"#,
                 r#"job_controller_job_pods_finished_total{completion_mode="NonIndexed",result="succeeded"} 2"#,
+                r#"job_controller_jobs_finished_total{completion_mode="NonIndexed",reason="",result="succeeded"} 1"#,
+                r#"job_controller_jobs_finished_total{completion_mode="NonIndexed",reason="BackoffLimitExceeded",result="failed"} 1"#,
             ]
         );
     }

@@ -158,7 +158,7 @@ async fn an_expired_job_goes_in_the_foreground_with_its_pods() {
     let deletes = world.deleted("over");
     assert_eq!(deletes.len(), 1, "{deletes:?}");
     assert_eq!((&deletes[0]["propagationPolicy"], &deletes[0]["preconditions"]["uid"]), (&json!("Foreground"), &json!(job.metadata.uid)));
-    world.counted("ttl_after_finished_controller_job_deletion_duration_seconds_sum 900").await;
+    world.counted("ttl_after_finished_controller_job_deletion_duration_seconds_sum 900.0").await;
 }
 
 #[tokio::test]
@@ -206,7 +206,7 @@ async fn the_timer_brings_an_unexpired_job_back() {
     world.create("soon", json!(1000)).await;
     world.finish("soon").await;
     world.gone(&world.jobs, "soon").await;
-    world.counted("ttl_after_finished_controller_job_deletion_duration_seconds_sum 0").await;
+    world.counted("ttl_after_finished_controller_job_deletion_duration_seconds_sum 0.0").await;
 }
 
 /// A cache that shows what there is now, for ever.

@@ -8,6 +8,8 @@ use std::sync::{
     atomic::{AtomicBool, Ordering},
 };
 
+use piecework_telemetry::metrics::encode_gauge;
+
 use crate::error::Error;
 
 const NAME: &str = "piecework_store_writes_failing";
@@ -19,8 +21,8 @@ pub(super) struct Failing(Arc<AtomicBool>);
 impl Failing {
     /// In the Prometheus text format.
     pub(super) fn text(&self) -> String {
-        let value = u8::from(self.0.load(Ordering::Relaxed));
-        format!("# HELP {NAME} 1 while the disk refuses writes.\n# TYPE {NAME} gauge\n{NAME} {value}\n")
+        let value = u64::from(self.0.load(Ordering::Relaxed));
+        encode_gauge(NAME, "1 if the latest write to disk failed, otherwise 0", value)
     }
 }
 
