@@ -1,71 +1,79 @@
-# The index of commands. `make demo` and `make test` do all their set-up on a fresh Debian 12 machine (root, a Rust toolchain).
+# `make demo` and `make test` install what they need on Debian 12, given root and a Rust toolchain.
 SHELL := /bin/bash
 .ONESHELL:
 .SHELLFLAGS := -euo pipefail -c
 CARGO ?= cargo
+# One feature set for all test targets, so that they share build artifacts.
+WORKSPACE := --workspace --features piecework/crash-points --locked
 
-.PHONY: help demo test lint unit e2e test-cluster test-machine soak leaks fuzz bench build train schema deny
+.PHONY: help build demo check lint unit doc test e2e test-cluster test-machine soak leaks fuzz \
+	bench deny schema
 
-help:           ## this list
-	@grep -E '^[a-z0-9-]+:.*##' Makefile | sed -E 's/:.*##/\t/' | expand -t16
+help: ## List the targets
+	@grep -E '^[a-z0-9-]+:.*##' Makefile | sed -E 's/:.*## /\t/' | expand -t16
 
-build:          ## the release binary: target/release/piecework
+build: ## Build target/release/piecework
 	@scripts/setup build
-	$(CARGO) build --release --locked --bin piecework
+	$(CARGO) build --release --locked
 
-train:          ## count anew what the program does, into training/: release builds are optimised by it. After a new compiler or new dependencies
-	@scripts/setup build run train
-	scripts/train
-
-# The demo takes the development build, which is there much sooner.
-demo:           ## the seed's pi Job, from manifest to 2000 places, then everything removed
+demo: ## Run the pi Job from the Kubernetes documentation on a debug build
 	@scripts/setup build run
-	$(CARGO) build --locked --bin piecework
+	$(CARGO) build --locked
 	scripts/demo target/debug/piecework
 
-test:           ## everything that CI runs
-	@scripts/setup build run test
+check: lint unit ## Check formatting, lint and run the unit tests (no root needed)
+
+lint: ## Check formatting and run Clippy
+	@scripts/setup build
+	$(CARGO) fmt --all --check
+	$(CARGO) clippy $(WORKSPACE) --all-targets -- -D warnings
+
+unit: ## Run the unit tests
+	@scripts/setup build check
+	$(CARGO) nextest run $(WORKSPACE) --lib --bins
+
+doc: ## Build the API documentation and fail on broken links
+	RUSTDOCFLAGS='-D warnings' $(CARGO) doc $(WORKSPACE) --no-deps
+
+test: ## Run everything that CI runs
+	@scripts/setup build check run test
 	scripts/test
 
-lint:           ## rustfmt, and clippy on everything
-	$(CARGO) fmt --all --check
-	$(CARGO) clippy --workspace --all-targets --locked -- -D warnings
+e2e: ## Run the tests that use real clients and containers
+	@scripts/setup build check run test
+	$(CARGO) nextest run $(WORKSPACE) -E 'package(=piecework) & kind(test)'
 
-unit:           ## only the crates' own tests
-	$(CARGO) test --workspace --lib --bins --locked
-
-e2e:            ## only the tests with real kubectl and real containers
+test-cluster: ## Run 50 failure schedules on a seven-host cluster (`make test` runs 6)
 	@scripts/setup build run test
-	$(CARGO) test --locked --test '*'
+	CLUSTER_SCHEDULES=50 $(CARGO) test $(WORKSPACE) --test cluster -- --nocapture
 
-test-cluster:   ## fifty schedules of failures for three servers, three etcd members and four agents (`make test` has six)
-	@scripts/setup build run test
-	CLUSTER_SCHEDULES=50 $(CARGO) test --locked --test cluster -- --nocapture
-
-test-machine:   ## the runtime and a reboot on Debian 12 with systemd and cgroup v2, in a virtual machine (`SCENARIOS=reboot` for one)
+test-machine: ## Test the runtime and a reboot in a cgroup v2 VM (select with SCENARIOS=reboot)
 	@scripts/setup build machine
 	scripts/virtual-machine $(SCENARIOS)
 
-soak:           ## random Jobs and CronJobs for half an hour (`SOAK_MINUTES=5` for less): all audited, and what the server holds does not grow
+soak: ## Run random Jobs and CronJobs and check for resource growth (SOAK_MINUTES=30)
 	@scripts/setup build run test
-	$(CARGO) build --locked --bin piecework
+	$(CARGO) build --locked
 	$(CARGO) xtask soak --minutes $(or $(SOAK_MINUTES),30)
 
-leaks:          ## 2,000 Pods started and ended, 200 containers under an agent that is killed: nothing is left, nothing is lost
+leaks: ## Check for leaks after 2,000 Pods, and after killing an agent with 200 containers
 	@scripts/setup build run test
-	RUNTIME_TEST_PODS=2000 RUNTIME_TEST_CONTAINERS=200 $(CARGO) test --workspace --locked --test leaks -- --nocapture
+	RUNTIME_TEST_PODS=2000 RUNTIME_TEST_CONTAINERS=200 \
+		$(CARGO) test $(WORKSPACE) --test leaks -- --nocapture
 
-fuzz:           ## every decoder under hostile input, guided by coverage, a minute each (`FUZZ_SECONDS=600` for more)
+fuzz: ## Fuzz every decoder with libFuzzer (FUZZ_SECONDS=60 each)
 	@scripts/setup build fuzz
 	scripts/fuzz $(or $(FUZZ_SECONDS),60)
 
-bench:          ## run every benchmark suite (about four hours, or 80 minutes with BENCH_LONG_ROUNDS=1); JSON goes to target/bench
+bench: ## Run all benchmark suites and write JSON to target/bench (takes hours)
 	@scripts/setup build run bench
 	$(CARGO) build --release --locked -p piecework -p piecework-bench
-	for suite in server containers writes kubernetes jobs; do target/release/piecework-bench suite $$suite; done
+	for suite in server containers writes kubernetes jobs; do
+		target/release/piecework-bench suite $$suite
+	done
 
-deny:           ## licences, sources and duplicates among the dependencies, by deny.toml (`cargo install cargo-deny` first)
+deny: ## Check dependency licences, sources and duplicates (requires cargo-deny)
 	$(CARGO) deny check licenses sources bans
 
-schema:         ## regenerate crates/api/schema from published data (see NOTICE)
+schema: ## Regenerate crates/api/schema from published data (see NOTICE)
 	scripts/schema

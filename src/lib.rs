@@ -29,6 +29,5 @@ pub mod commands;
 pub mod control_plane;
 pub mod data_dir;
 pub mod host;
-mod log_queue;
 mod node;
 pub mod process;

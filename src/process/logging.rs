@@ -4,7 +4,7 @@ use std::io::IsTerminal;
 
 use tracing_subscriber::{EnvFilter, util::SubscriberInitExt};
 
-use super::LogQueue;
+use piecework_telemetry::LogQueue;
 
 /// Sends log events to `log`. `RUST_LOG` overrides `verbosity`, the number of `-v` flags.
 pub(super) fn init(verbosity: u8, log: LogQueue) {

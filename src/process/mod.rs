@@ -19,7 +19,9 @@ use nix::sys::{
 use piecework_runtime::rootless::{self, Stay};
 use piecework_telemetry::format_error_chain;
 
-use crate::{data_dir, log_queue::LogQueue};
+use piecework_telemetry::LogQueue;
+
+use crate::data_dir;
 
 /// How long blocking tasks may delay the exit after the command has finished.
 const BLOCKING_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(10);

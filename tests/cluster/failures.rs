@@ -5,7 +5,7 @@
 
 use piecework_sim::random::Random;
 
-use crate::sites::{AGENTS, SERVERS};
+use crate::topology::{AGENTS, SERVERS};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Failure {

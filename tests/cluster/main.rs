@@ -17,18 +17,18 @@ mod failures;
 #[path = "../fixture/mod.rs"]
 mod fixture;
 mod load;
-#[path = "../fixture/machines.rs"]
+#[path = "../fixture/network.rs"]
 #[allow(dead_code)]
-mod machines;
+mod network;
 mod observer;
 mod registers;
-mod sites;
+mod topology;
 
 use std::sync::{Arc, Mutex, PoisonError};
 
 use libtest_mimic::{Arguments, Trial};
 use piecework_harness::{Requirement, guard};
-use sites::Sites;
+use topology::Sites;
 use tokio::{runtime::Runtime, sync::watch};
 
 /// Schedules of every test run; `make test-cluster` runs fifty.
@@ -39,7 +39,7 @@ fn main() {
     if Requirement::Root.is_met() && !arguments.list {
         // May have to download a package. Then, before there is a second thread:
         fixture::busybox_layout();
-        machines::enter_own_network();
+        network::enter_own_network();
     }
     // One cluster for all: its schedules follow each other.
     arguments.test_threads = Some(1);

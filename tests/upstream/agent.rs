@@ -9,7 +9,7 @@ use tokio::time::Instant;
 use crate::{
     fixture::{self, Kubectl, job, repository, text},
     kubeadm::ControlPlane,
-    machines::{self, Machine},
+    network::{self, Machine},
 };
 
 const READY: &str = r#".status.conditions[?(@.type=="Ready")]"#;
@@ -24,7 +24,7 @@ pub fn trial() -> Trial {
 }
 
 fn run() {
-    machines::enter_own_network();
+    network::enter_own_network();
     let directory = tempfile::Builder::new().prefix("piecework-kubeadm-").tempdir().unwrap();
     let cluster = ControlPlane::start(directory.path());
     let k = &cluster.kubectl;

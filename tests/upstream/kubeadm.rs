@@ -1,7 +1,7 @@
 //! A control plane whose certificates, flags and bootstrap roles all come from kubeadm.
 //!
 //! There is no kubelet, so the commands of the static Pod manifests run as plain processes. Start
-//! it inside the network namespace of `machines::enter_own_network`.
+//! it inside the network namespace of `network::enter_own_network`.
 
 use std::{
     fs,
@@ -15,7 +15,7 @@ use crate::{
     etcd_fixture::Etcd,
     fixture::{Kubectl, text},
     kubernetes::{Process, program},
-    machines::SWITCH,
+    network::SWITCH,
 };
 
 /// Disjoint from piecework's default, so that an agent which assumes the default fails.

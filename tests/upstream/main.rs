@@ -6,8 +6,8 @@
 #![allow(clippy::unwrap_used)]
 
 mod agent;
-mod answers;
-mod changes;
+mod creates;
+mod updates;
 mod client_tools;
 mod control_plane;
 mod cron_job_controller;
@@ -24,9 +24,9 @@ mod kubeadm;
 #[path = "../fixture/kubernetes.rs"]
 #[allow(dead_code)]
 mod kubernetes;
-#[path = "../fixture/machines.rs"]
+#[path = "../fixture/network.rs"]
 #[allow(dead_code)]
-mod machines;
+mod network;
 mod variants;
 
 use std::path::Path;
@@ -38,8 +38,8 @@ use piecework_harness::{Requirement, guard};
 
 fn main() {
     let trials = [
-        trial("the same requests get the same answers", Kubernetes::start, answers::compare),
-        trial("the same changes get the same answers", Kubernetes::without_controllers, changes::compare),
+        trial("the same requests get the same answers", Kubernetes::start, creates::compare),
+        trial("the same changes get the same answers", Kubernetes::without_controllers, updates::compare),
         trial("an edited schedule counts from the edit", Kubernetes::without_controllers, cron_job_controller::edit_while_stopped),
         trial("Jobs end the same with either server and either controller", Kubernetes::start, job_controller::compare),
     ];

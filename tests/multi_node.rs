@@ -6,9 +6,9 @@
 #![allow(clippy::unwrap_used)]
 
 mod fixture;
-#[path = "fixture/machines.rs"]
-mod machines;
-#[path = "nodes/registries.rs"]
+#[path = "fixture/network.rs"]
+mod network;
+#[path = "multi_node/registries.rs"]
 mod registries;
 
 use std::{
@@ -19,7 +19,7 @@ use std::{
 
 use fixture::{Kubectl, Server, newest_kubectl, objects::object};
 use libtest_mimic::{Arguments, Trial};
-use machines::{Machine, SWITCH, await_end, make_token, processes_with};
+use network::{Machine, SWITCH, await_end, make_token, processes_with};
 use piecework_harness::{Requirement, guard};
 
 fn main() {
@@ -27,7 +27,7 @@ fn main() {
     if Requirement::Root.is_met() && !arguments.list {
         // May have to download a package. Then, before there is a second thread:
         fixture::busybox_layout();
-        machines::enter_own_network();
+        network::enter_own_network();
     }
     let trial = Trial::test("two_agents", || {
         two_agents();

@@ -9,7 +9,7 @@ use std::{
 
 use crate::{
     fixture::{Kubectl, PIECEWORK, Server, busybox_layout, job, newest_kubectl, text},
-    machines::{Machine, SWITCH, enter_own_network, make_token},
+    network::{Machine, SWITCH, enter_own_network, make_token},
 };
 
 /// Creates a certificate, the user `robot` with the password `secret`, and credential helpers.

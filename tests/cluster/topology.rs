@@ -26,7 +26,7 @@ use crate::{
     etcd_fixture::{MemberTls, arguments},
     failures::Failure,
     fixture::PIECEWORK,
-    machines::{Machine, SWITCH, make_token, within_a_minute},
+    network::{Machine, SWITCH, make_token, within_a_minute},
 };
 
 pub const SERVERS: usize = 3;

@@ -1,6 +1,6 @@
 //! Stored objects are changed in thousands of ways, allowed and not, as dry runs on both servers.
 //!
-//! In: `stored.json`; `differences_of_changes.txt`, where they are known to differ. Out: as of `answers`. Never: a controller, which would
+//! In: `stored.json`; `update_differences.txt`, where they are known to differ. Out: as of `answers`. Never: a controller, which would
 //! change the objects itself.
 
 use futures::{StreamExt, stream};
@@ -9,7 +9,7 @@ use kube::Client;
 use serde_json::{Value, json};
 
 use crate::{
-    answers::{Answer, REQUESTS_AT_ONCE, judge, lines_of, send, variants},
+    creates::{Answer, REQUESTS_AT_ONCE, judge, lines_of, send, variants},
     client,
     fixture::Server,
     kubernetes::Kubernetes,
@@ -41,7 +41,7 @@ pub async fn compare(upstream: &Kubernetes) {
         });
         lines.extend(compared.buffered(REQUESTS_AT_ONCE).concat().await);
     }
-    judge(requests, lines, include_str!("differences_of_changes.txt"));
+    judge(requests, lines, include_str!("update_differences.txt"));
 }
 
 /// An object on one of the servers.

@@ -59,7 +59,7 @@ impl Place {
 
     fn piecework(&self, arguments: &[&str]) -> Command {
         let mut command = Command::new("unshare");
-        command.args(["--mount", "--propagation=private"]).arg(fixture::repository().join("tests/fixture/ordinary-user"));
+        command.args(["--mount", "--propagation=private"]).arg(fixture::repository().join("tests/fixture/unprivileged-user"));
         command.arg(self.path()).arg(self.path().join("piecework")).args(arguments);
         command.env("HOME", self.path().join("home")).env("PATH", "/usr/bin:/bin").env_remove("KUBECONFIG").stdin(Stdio::null());
         command

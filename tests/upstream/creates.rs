@@ -1,6 +1,6 @@
 //! Thousands of objects, valid and not, are created as dry runs on both servers.
 //!
-//! In: `objects.json`; `differences.txt`, where they are known to differ. Out: a failure for any other difference of code, object, warnings
+//! In: `objects.json`; `create_differences.txt`, where they are known to differ. Out: a failure for any other difference of code, object, warnings
 //! or fields at fault, and for a known one that is gone. Never: compares the words of errors, where upstream prints its types in Go.
 
 use std::collections::BTreeSet;
@@ -43,7 +43,7 @@ pub async fn compare(upstream: &Kubernetes) {
         });
         lines.extend(compared.buffered(REQUESTS_AT_ONCE).concat().await);
     }
-    judge(requests, lines, include_str!("differences.txt"));
+    judge(requests, lines, include_str!("create_differences.txt"));
 }
 
 /// Fails for a difference that is not `known`, and for a known one that is gone.
