@@ -83,15 +83,26 @@ impl fmt::Display for AddressRange {
     }
 }
 
-impl FromStr for AddressRange {
-    type Err = String;
+/// The reason why a string is not a valid [`AddressRange`].
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum ParseAddressRangeError {
+    /// The input is not in IPv4 CIDR notation.
+    #[error("{0:?} is not a range of IPv4 addresses: write 10.96.0.0/12")]
+    Syntax(String),
+    /// The address is not the first one of its range.
+    #[error("{input} has bits behind its prefix: did you mean {range}?")]
+    HostBitsSet { input: String, range: AddressRange },
+}
 
-    fn from_str(text: &str) -> Result<Self, String> {
-        let invalid = || format!("{text:?} is not a range of IPv4 addresses: write 10.96.0.0/12");
+impl FromStr for AddressRange {
+    type Err = ParseAddressRangeError;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        let invalid = || ParseAddressRangeError::Syntax(text.into());
         let (address, prefix) = text.split_once('/').ok_or_else(invalid)?;
         let (address, prefix): (Ipv4Addr, u8) = (address.parse().map_err(|_| invalid())?, prefix.parse().map_err(|_| invalid())?);
         let range = AddressRange::new(address, prefix).ok_or_else(invalid)?;
-        if range.network == address { Ok(range) } else { Err(format!("{text} has bits behind its prefix: did you mean {range}?")) }
+        if range.network == address { Ok(range) } else { Err(ParseAddressRangeError::HostBitsSet { input: text.into(), range }) }
     }
 }
 

@@ -1,8 +1,36 @@
-//! Sandboxes and containers. `trait Runtime` is the node agent's only way to processes: `linux` (each container under a shim), `cri`
-//! (another container runtime), `scripted` (tests).
+//! Runs Pod sandboxes and containers.
 //!
-//! In: specifications with every value resolved (no Kubernetes objects). Out: states, exits, log files in the CRI format.
-//! Never: talks to the API server; forks a process that has threads.
+//! The node agent manages processes only through the [`Runtime`] trait. It passes fully resolved
+//! specifications rather than Kubernetes objects, and gets back states, exit statuses and log files
+//! in the CRI format.
+//!
+//! - [`linux`]: the agent's half of the built-in runtime: cgroups, networking and on-disk state.
+//! - [`shim`]: the single-threaded processes that start and supervise containers and outlive the agent.
+//! - [`cri`]: an alternative implementation that delegates to a CRI runtime such as containerd.
+//! - [`forwarding`]: Service and host port forwarding rules.
+//! - `sys`: system calls that need `unsafe`.
+//!
+//! # Examples
+//!
+//! Listing the sandboxes of the built-in runtime, which needs root:
+//!
+//! ```no_run
+//! use piecework_runtime::linux::{LinuxOptions, LinuxRuntime};
+//! use piecework_runtime::{Runtime, shim};
+//!
+//! # async fn example() -> Result<(), Box<dyn std::error::Error>> {
+//! let runtime = LinuxRuntime::open(LinuxOptions {
+//!     root: "/var/lib/piecework/runtime".into(),
+//!     // This binary's `main` must begin with `shim::dispatch`.
+//!     shim: std::env::current_exe()?,
+//!     shim_args: vec![shim::COMMAND.into()],
+//!     cni: None,
+//!     rlimits: vec!["nofile=20000".parse()?],
+//! })?;
+//! println!("{} sandboxes", runtime.list().await?.len());
+//! # Ok(())
+//! # }
+//! ```
 
 mod attach_frames;
 mod clock;
@@ -23,10 +51,11 @@ mod session;
 pub mod shim;
 mod spec;
 mod status;
+mod sys;
 
 pub use error::Error;
 use forwarding::{AddressRange, Forwarding, PodNetwork, PodRoute};
-pub use linux::{privileges::check_privileges, rootless};
+pub use linux::{privileges::check_privileges, rlimits::ParseRlimitError, rootless};
 pub use session::{Duplex, ExecSpec, Input, Output, Process, Terminal};
 pub use spec::{ContainerSpec, Mount, Propagation, Resources, Rlimit, SandboxSpec, Seccomp, Security};
 pub use status::{ContainerState, ContainerStatus, Exit, SandboxStatus, SandboxUsage};

@@ -1,6 +1,7 @@
 //! What containers can see and do, looked at from inside and out.
 //!
 //! In: busybox containers. Out: users, capabilities, seccomp, namespaces, paths, limits. Never: trusts the specification; reads /proc.
+#![allow(unsafe_code)]
 #![allow(clippy::unwrap_used)]
 
 mod support;

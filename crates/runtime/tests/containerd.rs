@@ -2,6 +2,7 @@
 //!
 //! In: the same script in a container of each. Out: one fact a line; every difference is in the table below with its reason.
 //! Never: passes over a fact that differs without a row, or over one that only one side has.
+#![allow(unsafe_code)]
 #![allow(clippy::unwrap_used)]
 
 mod support;

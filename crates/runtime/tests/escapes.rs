@@ -2,6 +2,7 @@
 //!
 //! In: this test binary again, as the program of containers. Out: one line per technique: what stopped it.
 //! Never: counts a technique as blocked that was not tried; harms the machine if one works (each does the least that shows it).
+#![allow(unsafe_code)]
 #![allow(clippy::unwrap_used)]
 
 mod support;

@@ -1,6 +1,7 @@
 //! The life of real containers: start, output, exit, signals, start errors.
 //!
 //! In: busybox containers through the shim. Out: what `Runtime` promises. Never: sleeps; every wait is for an event.
+#![allow(unsafe_code)]
 #![allow(clippy::unwrap_used)]
 
 mod support;

@@ -2,6 +2,7 @@
 //!
 //! In: agents in processes of their own (this test binary again), killed. Out: a second runtime on the same root.
 //! Never: relies on time: the stand-in says on its output when it has come so far.
+#![allow(unsafe_code)]
 #![allow(clippy::unwrap_used)]
 
 mod support;

@@ -6,86 +6,24 @@
 
 use std::{
     fs::File,
-    io,
-    os::fd::{AsRawFd, FromRawFd, OwnedFd},
+    os::fd::{AsFd, OwnedFd},
     path::Path,
     sync::OnceLock,
 };
 
 use crate::shim::confinement::{self, DeviceRule};
-
-// As in the kernel's `linux/bpf.h`.
-const LOAD_PROGRAM: libc::c_int = 5;
-const ATTACH_PROGRAM: libc::c_int = 8;
-const FOR_DEVICES: u32 = 15;
-const AT_DEVICES: u32 = 6;
-// Programs of cgroups below (systemd in a container) are asked too, and can only refuse more.
-const ALLOW_MULTI: u32 = 2;
-
-/// A signal ends the kernel's check of a program. It is asked so many times before devices stay unrestricted.
-const BPF_TRIES: u32 = 5;
-
-/// The beginning of `union bpf_attr` for loading; what is missing counts as zero.
-#[repr(C)]
-struct Load {
-    kind: u32,
-    count: u32,
-    instructions: u64,
-    license: u64,
-}
-
-/// The same for attaching.
-#[repr(C)]
-struct Attach {
-    cgroup: u32,
-    program: u32,
-    place: u32,
-    flags: u32,
-}
+use crate::sys::bpf;
 
 /// The program: loaded at the first call, also for processes that are forked from this one. `None`: the kernel does not take it from us.
 pub fn load() -> Option<&'static OwnedFd> {
     static LOADED: OnceLock<Option<OwnedFd>> = OnceLock::new();
-    let loaded = LOADED.get_or_init(|| {
-        let program = program(&confinement::device_rules());
-        let request = Load {
-            kind: FOR_DEVICES,
-            count: program.len() as u32,
-            instructions: program.as_ptr() as u64,
-            // The kernel asks for one; only some of its functions, none of which is used, take the GPL.
-            license: c"Apache-2.0".as_ptr() as u64,
-        };
-        let descriptor = bpf(LOAD_PROGRAM, &request).ok()?;
-        // SAFETY: the kernel has just made this descriptor, nobody else owns it.
-        Some(unsafe { OwnedFd::from_raw_fd(descriptor) })
-    });
-    loaded.as_ref()
+    LOADED.get_or_init(|| bpf::load_device_program(&program(&confinement::device_rules())).ok()).as_ref()
 }
 
 /// Restricts the devices of a new cgroup; whether that could be done.
 pub fn attach(cgroup: &Path) -> bool {
     let Some(program) = load() else { return false };
-    let attached = File::open(cgroup).and_then(|cgroup| {
-        let (cgroup, program) = (cgroup.as_raw_fd() as u32, program.as_raw_fd() as u32);
-        bpf(ATTACH_PROGRAM, &Attach { cgroup, program, place: AT_DEVICES, flags: ALLOW_MULTI })
-    });
-    attached.is_ok()
-}
-
-fn bpf<T>(command: libc::c_int, request: &T) -> io::Result<i32> {
-    let mut tries = 0;
-    loop {
-        tries += 1;
-        // SAFETY: the kernel reads the request and what it points to, which outlive the call, and writes to neither.
-        let result = unsafe { libc::syscall(libc::SYS_bpf, command, std::ptr::from_ref(request), size_of::<T>()) };
-        if result >= 0 {
-            return Ok(result as i32);
-        }
-        let error = io::Error::last_os_error();
-        if error.kind() != io::ErrorKind::WouldBlock || tries == BPF_TRIES {
-            return Err(error);
-        }
-    }
+    File::open(cgroup).and_then(|cgroup| bpf::attach_device_program(program.as_fd(), cgroup.as_fd())).is_ok()
 }
 
 // Instructions.

@@ -153,8 +153,7 @@ impl Shim {
             }
             let step = || "listen to the shim of a program".into();
             self.socket.readable().await.context(step)?;
-            let socket = self.socket.as_raw_fd();
-            match self.socket.try_io(Interest::READABLE, || control::receive(socket, &mut buffer)) {
+            match self.socket.try_io(Interest::READABLE, || control::receive(&self.socket, &mut buffer)) {
                 Ok((0, _)) => return Err(Error::Failed(SHIM_GONE.into())),
                 Ok((count, descriptors)) => {
                     self.pending.extend_from_slice(&buffer[..count]);

@@ -5,12 +5,15 @@
 
 use std::{
     fs, io,
-    os::fd::{AsFd, AsRawFd, BorrowedFd, FromRawFd, OwnedFd},
+    os::fd::{AsFd, BorrowedFd, OwnedFd},
     sync::OnceLock,
 };
 
+use rustix::process::{Pid, PidfdFlags};
 use serde::{Deserialize, Serialize};
-use tokio::io::{Interest, unix::AsyncFd};
+use tokio::io::Interest;
+
+use crate::sys::{self, reactor::RegisteredFd};
 
 /// A process as it can be recognized after any restart.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -64,30 +67,22 @@ impl ProcessIdentity {
 
 /// Sends a signal through a pidfd; false if the process has ended.
 pub fn send_signal(pidfd: BorrowedFd<'_>, signal: i32) -> io::Result<bool> {
-    // SAFETY: plain system call on a file descriptor that is borrowed for the duration; no memory is passed.
-    let result = unsafe { libc::syscall(libc::SYS_pidfd_send_signal, pidfd.as_raw_fd(), signal, std::ptr::null::<u8>(), 0) };
-    if result == 0 {
-        return Ok(true);
-    }
-    match io::Error::last_os_error() {
-        error if error.raw_os_error() == Some(libc::ESRCH) => Ok(false),
-        error => Err(error),
+    match sys::process::send_signal(pidfd, signal) {
+        Ok(()) => Ok(true),
+        Err(nix::errno::Errno::ESRCH) => Ok(false),
+        Err(error) => Err(error.into()),
     }
 }
 
 /// A close-on-exec file descriptor for a process; readable when it has ended.
 pub fn pidfd_open(pid: i32) -> io::Result<OwnedFd> {
-    // SAFETY: plain system call; a non-negative result is a file descriptor that nobody else owns.
-    unsafe {
-        let fd = libc::syscall(libc::SYS_pidfd_open, pid, 0);
-        if fd < 0 { Err(io::Error::last_os_error()) } else { Ok(OwnedFd::from_raw_fd(fd as i32)) }
-    }
+    let pid = Pid::from_raw(pid.max(0)).ok_or(rustix::io::Errno::INVAL)?;
+    Ok(rustix::process::pidfd_open(pid, PidfdFlags::empty())?)
 }
 
 /// Resolves when the process behind the pidfd has ended; the same for whoever has the other end of a pipe or socket, and says nothing.
 pub async fn ended(pidfd: OwnedFd) -> io::Result<()> {
-    // SAFETY: the owned descriptor is moved in and stays open, and the same, until the registration is dropped.
-    let pidfd = unsafe { AsyncFd::register_with_interest(pidfd, Interest::READABLE) }?;
+    let pidfd = RegisteredFd::new(pidfd, Interest::READABLE)?;
     let _ready = pidfd.readable().await?;
     Ok(())
 }

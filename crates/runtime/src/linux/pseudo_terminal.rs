@@ -12,25 +12,24 @@ use std::{
 };
 
 use nix::fcntl::{FcntlArg, OFlag, fcntl};
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf, unix::AsyncFd};
+use tokio::io::{AsyncRead, AsyncWrite, Interest, ReadBuf};
 
-use crate::{Error, Terminal, error::Context as _, shim::kernel};
+use crate::{Error, Terminal, error::Context as _, shim::terminal, sys::reactor::RegisteredFd};
 
 /// Clones are the same terminal.
 #[derive(Debug, Clone)]
-pub struct PseudoTerminal(Arc<AsyncFd<OwnedFd>>);
+pub struct PseudoTerminal(Arc<RegisteredFd>);
 
 impl PseudoTerminal {
     pub fn new(fd: OwnedFd) -> io::Result<Self> {
         fcntl(fd.as_raw_fd(), FcntlArg::F_SETFL(OFlag::O_NONBLOCK))?;
-        // SAFETY: `OwnedFd` keeps the descriptor open and the same for as long as `AsyncFd` holds it.
-        Ok(PseudoTerminal(Arc::new(unsafe { AsyncFd::register(fd) }?)))
+        Ok(PseudoTerminal(Arc::new(RegisteredFd::new(fd, Interest::READABLE | Interest::WRITABLE)?)))
     }
 }
 
 impl Terminal for PseudoTerminal {
     fn resize(&self, columns: u16, rows: u16) -> Result<(), Error> {
-        kernel::resize_terminal(self.0.as_fd(), columns, rows).context(|| "resize a terminal".into())
+        terminal::resize(self.0.as_fd(), columns, rows).context(|| "resize a terminal".into())
     }
 }
 

@@ -12,10 +12,10 @@ use std::{
 };
 
 use jiff::Timestamp;
+use piecework_fs::{Durability, write_atomic};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use super::{cgroup::Layout, process::ProcessIdentity};
-use crate::shim::kernel;
 
 /// The container's specification; written by the agent and durable before the shim is started.
 pub const CONTAINER: &str = "container.json";
@@ -157,40 +157,19 @@ pub fn read<T: DeserializeOwned>(path: &Path) -> io::Result<Option<T>> {
 
 /// Replaces `path` so that a crash, of the machine too if `durable`, leaves the old or the new content.
 pub fn write<T: Serialize>(path: &Path, value: &T, durable: bool) -> io::Result<()> {
-    let aside = write_aside(path, value, durable)?;
-    fs::rename(&aside, path)?;
-    if durable {
-        sync_directory(path)?;
-    }
-    Ok(())
+    let durability = if durable { Durability::Synced } else { Durability::Unsynced };
+    write_atomic(path, &serde_json::to_vec(value).map_err(io::Error::other)?, 0o644, durability)
 }
 
 /// Creates `path` if nobody else has: `Ok(false)` if it exists. The content is complete as soon as the name is there.
 pub fn claim<T: Serialize>(path: &Path, value: &T) -> io::Result<bool> {
-    let aside = write_aside(path, value, false)?;
-    match kernel::rename_new(&aside, path) {
-        Ok(()) => Ok(true),
-        Err(error) => {
-            fs::remove_file(&aside)?;
-            if error.kind() == io::ErrorKind::AlreadyExists { Ok(false) } else { Err(error) }
-        }
-    }
-}
-
-fn write_aside<T: Serialize>(path: &Path, value: &T, durable: bool) -> io::Result<PathBuf> {
-    // The process id keeps a shim and an agent from writing the same file aside.
-    let aside = path.with_extension(format!("new-{}", std::process::id()));
-    let text = serde_json::to_vec(value).map_err(io::Error::other)?;
-    let written = File::create(&aside).and_then(|mut file| {
-        file.write_all(&text)?;
-        if durable { file.sync_data() } else { Ok(()) }
-    });
-    match written {
-        Ok(()) => Ok(aside),
-        Err(error) => {
-            let _ = fs::remove_file(&aside);
-            Err(error)
-        }
+    let directory = path.parent().ok_or(io::ErrorKind::InvalidInput)?;
+    // `tempfile_in` and writes to a `NamedTempFile` wrap errors, which would hide `raw_os_error`.
+    let (mut file, temporary) = tempfile::Builder::new().make_in(directory, |path| File::create_new(path))?.into_parts();
+    file.write_all(&serde_json::to_vec(value).map_err(io::Error::other)?)?;
+    match temporary.persist_noclobber(path).map_err(io::Error::from) {
+        Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(false),
+        result => result.map(|()| true),
     }
 }
 

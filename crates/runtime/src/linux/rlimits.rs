@@ -15,22 +15,39 @@ const OPEN_FILES_SOFT: u64 = 65_536;
 /// Default hard limit of a container's open files, if the agent may grant that many.
 const OPEN_FILES_HARD: u64 = 1_048_576;
 
+/// The reason why a string is not a valid [`Rlimit`].
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum ParseRlimitError {
+    /// The `=` is missing.
+    #[error("expected NAME=SOFT[:HARD], such as nofile=20000")]
+    Syntax,
+    /// The name is not a resource of getrlimit(2).
+    #[error("unknown limit {0:?}; use a name from getrlimit(2), such as nofile or memlock")]
+    UnknownResource(String),
+    /// A limit is malformed.
+    #[error("{0:?} is neither a number nor `unlimited`")]
+    InvalidValue(String),
+    /// The soft limit is above the hard limit.
+    #[error("the soft limit must not exceed the hard limit")]
+    SoftExceedsHard,
+}
+
 /// Parses `NAME=SOFT[:HARD]`, the syntax of Docker's `--default-ulimit`.
 impl FromStr for Rlimit {
-    type Err = String;
+    type Err = ParseRlimitError;
 
-    fn from_str(text: &str) -> Result<Self, String> {
-        let (name, values) = text.split_once('=').ok_or("expected NAME=SOFT[:HARD], such as nofile=20000")?;
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        let (name, values) = text.split_once('=').ok_or(ParseRlimitError::Syntax)?;
         let kind = name.to_ascii_uppercase();
-        resource(&kind).ok_or_else(|| format!("unknown limit {name:?}; use a name from getrlimit(2), such as nofile or memlock"))?;
+        resource(&kind).ok_or_else(|| ParseRlimitError::UnknownResource(name.into()))?;
         let parse = |value: &str| match value {
             "unlimited" | "-1" => Ok(RLIM_INFINITY),
-            _ => value.parse().map_err(|_| format!("{value:?} is neither a number nor `unlimited`")),
+            _ => value.parse().map_err(|_| ParseRlimitError::InvalidValue(value.into())),
         };
         let (soft, hard) = values.split_once(':').unwrap_or((values, values));
         let (soft, hard) = (parse(soft)?, parse(hard)?);
         if soft > hard {
-            return Err("the soft limit must not exceed the hard limit".into());
+            return Err(ParseRlimitError::SoftExceedsHard);
         }
         Ok(Rlimit { kind, soft, hard })
     }

@@ -16,11 +16,8 @@ use std::{
     time::{Duration, Instant},
 };
 
-use nix::{
-    fcntl::{OFlag, open},
-    poll::{PollFd, PollFlags, PollTimeout, poll},
-    sys::stat::Mode,
-};
+use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
+use rustix::fs::{Mode, OFlags, open};
 
 use crate::{
     Error,
@@ -87,9 +84,8 @@ impl Attachment {
     /// Listens in the container's directory.
     pub fn open(directory: &Path) -> Result<Self, Error> {
         let step = || format!("listen in {}", directory.display());
-        let flags = OFlag::O_PATH | OFlag::O_DIRECTORY | OFlag::O_CLOEXEC;
-        // SAFETY: just opened, nobody else owns it.
-        let directory = unsafe { <OwnedFd as std::os::fd::FromRawFd>::from_raw_fd(open(directory, flags, Mode::empty()).context(step)?) };
+        let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
+        let directory = open(directory, flags, Mode::empty()).context(step)?;
         let listener = UnixListener::bind(records::attach_socket(directory.as_fd())).context(step)?;
         listener.set_nonblocking(true).context(step)?;
         let input = Input { to: None, pending: Vec::new(), once: false, ends: false };
@@ -193,7 +189,7 @@ impl Attachment {
                 }
                 Ok(Some((Kind::Size, content))) => {
                     if let (Some(terminal), Some((columns, rows))) = (&self.terminal, attach_frames::parse_size(&content)) {
-                        let _ = super::kernel::resize_terminal(terminal.as_fd(), columns, rows);
+                        let _ = super::terminal::resize(terminal.as_fd(), columns, rows);
                     }
                 }
                 Ok(Some(_)) => {}

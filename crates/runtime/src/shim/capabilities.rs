@@ -1,13 +1,20 @@
 //! Which capabilities a container's processes can have at most, and taking all others away.
 //!
 //! In: the default set, plus and minus what the Pod says. Out: one set, and processes that have no more. Never: adds an unknown name.
+//!
+//! Capabilities are per thread, so only the single-threaded children of a shim change them.
 
 use std::collections::BTreeSet;
+
+use rustix::{
+    io::Errno,
+    thread::{self, CapabilitySet, CapabilitySets},
+};
 
 use crate::{Error, Security};
 
 /// CAP_SYS_ADMIN as a mask.
-pub const SYS_ADMIN: u64 = 1 << 21;
+pub const SYS_ADMIN: u64 = CapabilitySet::SYS_ADMIN.bits();
 
 /// What Docker and containerd grant a container that asks for nothing.
 const DEFAULT: &[&str] = &[
@@ -110,13 +117,11 @@ pub fn limit_bounding_set(mask: u64) -> Result<(), String> {
         if mask & (1 << bit) != 0 {
             continue;
         }
-        // SAFETY: plain system call.
-        if unsafe { libc::prctl(libc::PR_CAPBSET_DROP, bit, 0, 0, 0) } != 0 {
-            match std::io::Error::last_os_error() {
-                // The kernel knows no more.
-                error if error.raw_os_error() == Some(libc::EINVAL) => break,
-                error => return Err(format!("drop capability {bit}: {error}")),
-            }
+        match thread::remove_capability_from_bounding_set(CapabilitySet::from_bits_retain(1 << bit)) {
+            Ok(()) => {}
+            // Past the last capability of this kernel.
+            Err(Errno::INVAL) => break,
+            Err(error) => return Err(format!("drop capability {bit}: {error}")),
         }
     }
     Ok(())
@@ -124,47 +129,21 @@ pub fn limit_bounding_set(mask: u64) -> Result<(), String> {
 
 /// The next change from root to another user takes no capabilities away.
 pub fn keep_over_change_of_user() -> Result<(), String> {
-    nix::sys::prctl::set_keepcaps(true).map_err(|error| format!("keep capabilities: {error}"))
+    thread::set_keep_capabilities(true).map_err(|error| format!("keep capabilities: {error}"))
 }
-
-#[repr(C)]
-struct Header {
-    version: u32,
-    pid: i32,
-}
-
-#[derive(Clone, Copy, Default)]
-#[repr(C)]
-struct Data {
-    effective: u32,
-    permitted: u32,
-    inheritable: u32,
-}
-
-/// `_LINUX_CAPABILITY_VERSION_3`: two words for each set.
-const VERSION_3: u32 = 0x2008_0522;
 
 /// Sets permitted and effective capabilities, as far as this process has them; none is inheritable or ambient. `dormant` ones
 /// are only permitted.
 pub fn set(mask: u64, dormant: u64) -> Result<(), String> {
-    let failed = || format!("set capabilities: {}", std::io::Error::last_os_error());
-    let header = Header { version: VERSION_3, pid: 0 };
-    let mut data = [Data::default(); 2];
-    // SAFETY: both structures have the layout of version 3 and outlive the call.
-    if unsafe { libc::syscall(libc::SYS_capget, &raw const header, data.as_mut_ptr()) } != 0 {
-        return Err(failed());
-    }
-    for (word, own) in data.iter_mut().enumerate() {
-        let bits = |mask: u64| (mask >> (32 * word)) as u32 & own.permitted;
-        *own = Data { effective: bits(mask), permitted: bits(mask | dormant), inheritable: 0 };
-    }
-    // SAFETY: as above; clearing ambient capabilities is a plain system call.
-    if unsafe { libc::syscall(libc::SYS_capset, &raw const header, data.as_ptr()) } != 0
-        || unsafe { libc::prctl(libc::PR_CAP_AMBIENT, libc::PR_CAP_AMBIENT_CLEAR_ALL, 0, 0, 0) } != 0
-    {
-        return Err(failed());
-    }
-    Ok(())
+    let describe = |error: Errno| format!("set capabilities: {error}");
+    let available = thread::capabilities(None).map_err(describe)?.permitted;
+    let sets = CapabilitySets {
+        effective: CapabilitySet::from_bits_retain(mask) & available,
+        permitted: CapabilitySet::from_bits_retain(mask | dormant) & available,
+        inheritable: CapabilitySet::empty(),
+    };
+    thread::set_capabilities(None, sets).map_err(describe)?;
+    thread::clear_ambient_capability_set().map_err(describe)
 }
 
 /// Names without `CAP_`. In containerd's order: `ALL` is added, `ALL` is dropped, names are added, names are dropped.

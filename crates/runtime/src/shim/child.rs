@@ -4,24 +4,25 @@
 //! Never: a child that returns to the code of its parent, or that drops something which its parent owns.
 
 use std::{
+    fs::File,
     io,
-    os::fd::{AsFd, AsRawFd, BorrowedFd, FromRawFd, OwnedFd},
+    os::fd::{AsFd, BorrowedFd, OwnedFd},
     panic::AssertUnwindSafe,
 };
 
-use nix::{
-    poll::PollFlags,
-    sched::{CloneFlags, unshare},
+use nix::poll::PollFlags;
+use rustix::{
+    io::{Errno, retry_on_intr},
+    process::{Pid, WaitOptions, waitpid},
 };
 
 use super::{
     command::{self, Report},
     seccomp_listener::Listener,
 };
+use crate::sys;
 use crate::{Error, error::Context as _, linux::process};
 
-/// As in the kernel; libc's constant has too few bits.
-const CLONE_INTO_CGROUP: u64 = 1 << 33;
 /// Exit code of a child that has reported why there is no program.
 const FAILED: i32 = 127;
 
@@ -47,11 +48,14 @@ impl Child {
     /// clone fails, or `work` returns.
     pub fn start(flags: u64, cgroup: Option<BorrowedFd<'_>>, work: impl Fn(BorrowedFd<'_>) -> String) -> Result<Self, Error> {
         let (report, report_end) = Report::pair().context(|| "create the report socket".into())?;
+        let report_end = File::from(report_end);
         let in_child = || {
             let why = std::panic::catch_unwind(AssertUnwindSafe(|| work(report_end.as_fd())));
-            command::report(report_end.as_raw_fd(), &why.unwrap_or_else(|_| "the shim's child panicked".into()));
+            command::report(&report_end, &why.unwrap_or_else(|_| "the shim's child panicked".into()));
+            FAILED
         };
-        let mut child = clone(flags, cgroup, &in_child).context(|| "make a process in its namespaces".into())?;
+        let (pid, handle) = sys::process::clone(flags, cgroup, &in_child).context(|| "make a process in its namespaces".into())?;
+        let mut child = Child { pid, handle, listener: None };
         drop(report_end);
         child.listener = report.wait().inspect_err(|_| child.kill())?;
         Ok(child)
@@ -72,46 +76,10 @@ impl Child {
 /// Waits for the end of a child. Out: its exit code as a shell tells it, and the signal that ended it. (nix's `waitpid` takes the status
 /// and then fails when that is a real-time signal.)
 pub fn reap(pid: i32) -> io::Result<(i32, Option<i32>)> {
-    let mut status = 0;
-    // SAFETY: the kernel writes one integer.
-    while unsafe { libc::waitpid(pid, &raw mut status, 0) } < 0 {
-        let error = io::Error::last_os_error();
-        if error.kind() != io::ErrorKind::Interrupted {
-            return Err(error);
-        }
-    }
-    let signal = libc::WIFSIGNALED(status).then(|| libc::WTERMSIG(status));
-    Ok((signal.map_or(libc::WEXITSTATUS(status), |signal| 128 + signal), signal))
-}
-
-fn clone(flags: u64, cgroup: Option<BorrowedFd<'_>>, work: &dyn Fn()) -> io::Result<Child> {
-    if flags & !((libc::CLONE_NEWNS | libc::CLONE_NEWPID) as u64) != 0 {
-        return Err(io::Error::other(format!("unsupported clone flags {flags:#x}")));
-    }
-    // A no-op that fails if another thread shares this address space; see unshare(2).
-    unshare(CloneFlags::CLONE_VM).map_err(|error| io::Error::other(format!("only a single-threaded process may fork: {error}")))?;
-    let mut pidfd: libc::c_int = -1;
-    // SAFETY: an all-zero structure is a valid one.
-    let mut arguments: libc::clone_args = unsafe { std::mem::zeroed() };
-    arguments.flags = flags | libc::CLONE_PIDFD as u64;
-    arguments.pidfd = &raw mut pidfd as u64;
-    arguments.exit_signal = libc::SIGCHLD as u64;
-    if let Some(cgroup) = cgroup {
-        arguments.flags |= CLONE_INTO_CGROUP;
-        arguments.cgroup = cgroup.as_raw_fd() as u64;
-    }
-    // SAFETY: as checked above, the child shares neither memory nor descriptors, and no other
-    // thread can hold a lock. The kernel reads `arguments` and writes `pidfd`.
-    match unsafe { libc::syscall(libc::SYS_clone3, &raw const arguments, size_of::<libc::clone_args>()) } {
-        0 => {
-            work();
-            // SAFETY: exits without running the parent's exit handlers.
-            unsafe { libc::_exit(FAILED) }
-        }
-        // SAFETY: the kernel has just created this descriptor, so it has no other owner.
-        pid if pid > 0 => Ok(Child { pid: pid as i32, handle: unsafe { OwnedFd::from_raw_fd(pidfd) }, listener: None }),
-        _ => Err(io::Error::last_os_error()),
-    }
+    let pid = Pid::from_raw(pid).ok_or(Errno::CHILD)?;
+    let (_, status) = retry_on_intr(|| waitpid(Some(pid), WaitOptions::empty()))?.ok_or(Errno::CHILD)?;
+    let signal = status.terminating_signal();
+    Ok((signal.map_or(libc::WEXITSTATUS(status.as_raw()), |signal| 128 + signal), signal))
 }
 
 #[cfg(test)]

@@ -6,11 +6,7 @@
 use std::{
     fs::File,
     io::{self, Write},
-    mem::ManuallyDrop,
-    os::{
-        fd::{AsRawFd, FromRawFd, OwnedFd, RawFd},
-        unix::net::UnixStream,
-    },
+    os::{fd::OwnedFd, unix::net::UnixStream},
     path::{Path, PathBuf},
 };
 
@@ -38,8 +34,8 @@ impl Report {
         let mut text = [0; MAX_REPORT_BYTES];
         let mut listener = None;
         loop {
-            let (count, mut descriptors) = control::receive(self.0.as_raw_fd(), &mut text)
-                .map_err(|error| Error::Failed(format!("read the start report: {error}")))?;
+            let (count, mut descriptors) =
+                control::receive(&self.0, &mut text).map_err(|error| Error::Failed(format!("read the start report: {error}")))?;
             match descriptors.pop() {
                 Some(descriptor) => listener = Some(Listener(descriptor)),
                 None if count == 0 => return Ok(listener),
@@ -50,10 +46,8 @@ impl Report {
 }
 
 /// Says why the program cannot run, from inside the container.
-pub fn report(fd: RawFd, text: &str) {
-    // SAFETY: the descriptor stays open in this process for as long as it lives, and `ManuallyDrop` keeps it so.
-    let mut file = ManuallyDrop::new(unsafe { File::from_raw_fd(fd) });
-    let _ = file.write_all(&text.as_bytes()[..text.len().min(MAX_REPORT_BYTES)]);
+pub fn report(mut socket: &File, text: &str) {
+    let _ = socket.write_all(&text.as_bytes()[..text.len().min(MAX_REPORT_BYTES)]);
 }
 
 /// The file to execute for `program`.

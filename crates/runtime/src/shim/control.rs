@@ -5,13 +5,18 @@
 
 use std::{
     io::{self, IoSlice, IoSliceMut, Read, Write},
+    mem::MaybeUninit,
     os::{
-        fd::{AsRawFd, FromRawFd, OwnedFd, RawFd},
+        fd::{AsFd, OwnedFd, RawFd},
         unix::net::UnixStream,
     },
 };
 
-use nix::sys::socket::{ControlMessage, ControlMessageOwned, MsgFlags, recvmsg, sendmsg};
+use nix::sys::socket::{ControlMessage, MsgFlags, sendmsg};
+use rustix::{
+    io::Errno,
+    net::{RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, ReturnFlags, recvmsg},
+};
 use serde::{Deserialize, Serialize};
 
 use crate::ExecSpec;
@@ -68,15 +73,17 @@ pub fn send_descriptors(socket: RawFd, descriptors: &[RawFd]) -> io::Result<()> 
 }
 
 /// Reads bytes with the descriptors that come with them.
-pub fn receive(socket: RawFd, buffer: &mut [u8]) -> io::Result<(usize, Vec<OwnedFd>)> {
-    let mut space = nix::cmsg_space!([RawFd; MAX_DESCRIPTORS]);
-    let mut parts = [IoSliceMut::new(buffer)];
-    let message = recvmsg::<()>(socket, &mut parts, Some(&mut space), MsgFlags::MSG_CMSG_CLOEXEC)?;
+pub fn receive(socket: impl AsFd, buffer: &mut [u8]) -> io::Result<(usize, Vec<OwnedFd>)> {
+    let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(MAX_DESCRIPTORS))];
+    let mut ancillary = RecvAncillaryBuffer::new(&mut space);
+    let message = recvmsg(socket, &mut [IoSliceMut::new(buffer)], &mut ancillary, RecvFlags::CMSG_CLOEXEC)?;
+    if message.flags.contains(ReturnFlags::CTRUNC) {
+        return Err(Errno::NOBUFS.into());
+    }
     let mut descriptors = Vec::new();
-    for control in message.cmsgs()? {
-        if let ControlMessageOwned::ScmRights(received) = control {
-            // SAFETY: the kernel has just made these descriptors for this process; nobody else owns them.
-            descriptors.extend(received.into_iter().map(|fd| unsafe { OwnedFd::from_raw_fd(fd) }));
+    for control in ancillary.drain() {
+        if let RecvAncillaryMessage::ScmRights(received) = control {
+            descriptors.extend(received);
         }
     }
     Ok((message.bytes, descriptors))
@@ -85,7 +92,7 @@ pub fn receive(socket: RawFd, buffer: &mut [u8]) -> io::Result<(usize, Vec<Owned
 /// Reads the byte with which descriptors come. Blocks.
 pub fn receive_descriptors(socket: &UnixStream) -> io::Result<Vec<OwnedFd>> {
     let mut byte = [0];
-    match receive(socket.as_raw_fd(), &mut byte)? {
+    match receive(socket, &mut byte)? {
         (1, descriptors) => Ok(descriptors),
         _ => Err(io::ErrorKind::UnexpectedEof.into()),
     }

@@ -20,10 +20,11 @@ use std::{
 use nix::{
     mount::{MsFlags, mount},
     sched::{CloneFlags, setns, unshare},
-    unistd::{ForkResult, fork},
+    unistd::ForkResult,
 };
 
 use super::kernel::{self, Mounted};
+use crate::sys;
 
 /// The only directory there.
 pub const MOUNT_POINT: &str = "/mount";
@@ -39,16 +40,14 @@ impl EmptyNamespace {
     /// For this process, which has one thread and does not wait for its children, and for all that are forked from it.
     pub fn prepare() -> io::Result<()> {
         let (parent, mut child) = UnixStream::pair()?;
-        // SAFETY: this process has one thread.
-        let ForkResult::Parent { child: pid } = unsafe { fork() }? else {
+        let ForkResult::Parent { child: pid } = sys::process::fork()? else {
             drop(parent);
             let report = make().map_or_else(|error| error.to_string(), |()| DONE.to_owned());
             let _ = child.write_all(report.as_bytes());
             let _ = child.shutdown(Shutdown::Write);
             // It has to live until the parent has opened its namespace.
             let _ = child.read(&mut [0]);
-            // SAFETY: ends the process without running what was registered by the process that it was forked from.
-            unsafe { libc::_exit(0) }
+            sys::process::exit(0)
         };
         drop(child);
         let report = io::read_to_string(&parent)?;

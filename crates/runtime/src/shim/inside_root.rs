@@ -8,20 +8,19 @@ use std::{
     ffi::OsStr,
     fs::File,
     io,
-    os::fd::{AsRawFd, FromRawFd, OwnedFd},
+    os::fd::{AsRawFd, OwnedFd},
     path::{Component, Path, PathBuf},
 };
 
 use nix::{
     errno::Errno,
-    fcntl::{OFlag, OpenHow, ResolveFlag, openat2, readlinkat},
+    fcntl::{OFlag, readlinkat},
     sys::{
         stat::{Mode, SFlag, fchmod, fstat, major, minor, mkdirat},
         statfs::{PROC_SUPER_MAGIC, SYSFS_MAGIC, fstatfs},
     },
 };
-
-use super::kernel;
+use rustix::fs::{OFlags, ResolveFlags, openat2};
 
 /// Tries at a path that is followed while something is mounted or renamed: the kernel says EAGAIN then.
 const TRIES: usize = 4096;
@@ -29,19 +28,18 @@ const TRIES: usize = 4096;
 pub const MAX_LINKS: usize = 40;
 
 fn open(root: &File, path: &Path, flags: OFlag) -> Result<OwnedFd, Errno> {
-    resolve(root, path, flags, ResolveFlag::RESOLVE_IN_ROOT)
+    resolve(root, path, flags, ResolveFlags::IN_ROOT)
 }
 
 /// `way`: what becomes of a path that leads out. With RESOLVE_IN_ROOT it goes on in `root`, with RESOLVE_BENEATH it is an error (EXDEV).
-pub fn resolve(root: &File, path: &Path, flags: OFlag, way: ResolveFlag) -> Result<OwnedFd, Errno> {
-    let how = OpenHow::new().flags(flags | OFlag::O_CLOEXEC).resolve(way | ResolveFlag::RESOLVE_NO_MAGICLINKS);
-    // The kernel takes a mode only for what may be made.
-    let how = if flags.contains(OFlag::O_CREAT) { how.mode(Mode::from_bits_truncate(0o644)) } else { how };
+pub fn resolve(root: &File, path: &Path, flags: OFlag, way: ResolveFlags) -> Result<OwnedFd, Errno> {
+    let flags = OFlags::from_bits_retain(flags.bits() as u32) | OFlags::CLOEXEC;
+    // openat2(2) rejects a mode unless it may create the file.
+    let mode = if flags.contains(OFlags::CREATE) { 0o644 } else { 0 };
     for _ in 0..TRIES {
-        match openat2(root.as_raw_fd(), path, how) {
-            Err(Errno::EAGAIN) => {}
-            // SAFETY: openat2 has just returned this descriptor, nobody else owns it.
-            result => return result.map(|fd| unsafe { OwnedFd::from_raw_fd(fd) }),
+        match openat2(root, path, flags, rustix::fs::Mode::from_raw_mode(mode), way | ResolveFlags::NO_MAGICLINKS) {
+            Err(rustix::io::Errno::AGAIN) => {}
+            result => return result.map_err(|error| Errno::from_raw(error.raw_os_error())),
         }
     }
     Err(Errno::EAGAIN)
@@ -57,7 +55,12 @@ pub fn enter(path: &Path) -> io::Result<()> {
     let directory = open(&File::open("/")?, path, OFlag::O_PATH | OFlag::O_DIRECTORY)?;
     nix::unistd::fchdir(directory.as_raw_fd())?;
     // Nothing is known that would get here. Whoever did would have the machine's files.
-    if kernel::working_directory_is_inside()? { Ok(()) } else { Err(io::Error::other("it is outside of the container")) }
+    // Unlike libc, rustix returns the "(unreachable)" prefix of a directory outside the root.
+    if rustix::process::getcwd(Vec::new())?.as_bytes().starts_with(b"/") {
+        Ok(())
+    } else {
+        Err(io::Error::other("it is outside of the container"))
+    }
 }
 
 /// Opens a device node below the process's own root, without waiting for anything. An error if something else has taken its place: `number`

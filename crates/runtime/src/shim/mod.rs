@@ -42,7 +42,7 @@ mod spawner;
 mod standard_streams;
 pub(crate) mod sub_path;
 mod supervise;
-mod terminal;
+pub(crate) mod terminal;
 mod trees;
 mod user;
 

@@ -15,7 +15,9 @@ use nix::{
     unistd::{Gid, Uid},
 };
 
-use super::{capabilities, child::Child, empty_namespace, kernel, run};
+use super::{capabilities, child::Child, empty_namespace, run};
+use crate::sys;
+use crate::sys::process::Disposition;
 use crate::{
     Error,
     error::Context as _,
@@ -51,12 +53,7 @@ fn make(directory: &Path, cgroup: &str) -> Result<(), Error> {
             return text;
         }
         // Only now, with nothing any more that could be taken from it, does it count as started.
-        // SAFETY: nothing uses a descriptor from here on, nothing that owns one is dropped: this process only waits.
-        unsafe { libc::syscall(libc::SYS_close_range, 0, u32::MAX, 0) };
-        loop {
-            // SAFETY: plain system call; returns only after a signal that has a handler, and none has.
-            unsafe { libc::pause() };
-        }
+        sys::process::park_forever(None)
     };
     let holder = Child::start(flags, home.as_ref().map(AsFd::as_fd), hold)?;
     let holder = ProcessIdentity::of(holder.pid).context(|| "read the identity of the pause process".into())?;
@@ -69,7 +66,7 @@ fn give_everything_up() -> Result<(), String> {
     empty_namespace::leave_all_mounts(&[]).map_err(failed("change the root"))?;
     nix::sys::stat::umask(Mode::from_bits_truncate(0o777));
     let _ = nix::sys::prctl::set_name(c"pause");
-    kernel::new_session_keyring().map_err(failed("make a keyring"))?;
+    sys::process::new_session_keyring().map_err(failed("make a keyring"))?;
     capabilities::limit_bounding_set(0)?;
     nix::unistd::setgroups(&[]).map_err(step("set groups"))?;
     let (uid, gid) = (Uid::from_raw(USER), Gid::from_raw(USER));
@@ -78,7 +75,6 @@ fn give_everything_up() -> Result<(), String> {
     nix::sys::prctl::set_no_new_privs().map_err(step("refuse new privileges"))?;
     nix::sys::prctl::set_dumpable(false).map_err(step("refuse dumps"))?;
     // Orphans that end are reaped by the kernel.
-    // SAFETY: ignoring a signal installs no handler.
-    unsafe { libc::signal(libc::SIGCHLD, libc::SIG_IGN) };
+    sys::process::set_disposition(libc::SIGCHLD, Disposition::Ignore);
     Ok(())
 }

@@ -4,6 +4,9 @@
 //! the rights it was given and no others, or a text why not. Never: returns after the program was executed; opens a descriptor that
 //! survives it; follows a path that the container chose while a descriptor of the machine is open.
 
+// For `close_all_but`.
+#![allow(unsafe_code)]
+
 use std::{
     ffi::CString,
     io,
@@ -23,10 +26,11 @@ use seccompiler::BpfProgram;
 
 use super::{
     capabilities::{self, Granted},
-    command, control, init, inside_root, kernel, seccomp, signals,
+    command, control, init, inside_root, seccomp, signals,
     standard_streams::Installed,
     user::{self, User},
 };
+use crate::sys;
 use crate::{
     ContainerSpec, Error, Rlimit,
     linux::{rlimits, rootless},
@@ -90,8 +94,9 @@ impl Program {
         streams: Installed,
         report: BorrowedFd<'_>,
     ) -> Result<std::convert::Infallible, String> {
-        // SAFETY: what is still open belongs to those who have made this process, and it does not come back to them.
-        unsafe { kernel::close_all_but(report) }.map_err(|error| format!("close descriptors: {error}"))?;
+        // SAFETY: this runs under `Child::start`, which exits without using or dropping the
+        // descriptors inherited from the shim.
+        unsafe { sys::process::close_all_but(report) }.map_err(|error| format!("close descriptors: {error}"))?;
         let who = match (image_user, self.resolve_user()) {
             // As with containerd and runc: the IDs are the image's, `HOME` can come from a volume.
             (Some(user), Ok(visible)) if visible.uid == user.uid => User { home: visible.home, ..user },
@@ -104,7 +109,7 @@ impl Program {
         streams.give_to(who.uid).map_err(|error| format!("give the output to the container's user: {error}"))?;
         let entered = enter_directory(&self.working_directory);
         rlimits::apply(&self.rlimits)?;
-        kernel::new_session_keyring().map_err(|error| format!("make a keyring (see sysctl kernel.keys.maxkeys): {error}"))?;
+        sys::process::new_session_keyring().map_err(|error| format!("make a keyring (see sysctl kernel.keys.maxkeys): {error}"))?;
         nix::sys::stat::umask(Mode::from_bits_truncate(UMASK));
         self.become_user(&who)?;
         // On NFS root may be nobody, and only the user may enter.

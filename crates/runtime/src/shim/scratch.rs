@@ -7,14 +7,11 @@
 use std::{
     fs::File,
     io::{self, Read, Seek, SeekFrom, Write},
-    os::{
-        fd::{AsFd, AsRawFd, FromRawFd, OwnedFd},
-        unix::fs::MetadataExt,
-    },
+    os::{fd::OwnedFd, unix::fs::MetadataExt},
     path::{Path, PathBuf},
 };
 
-use nix::{fcntl::OFlag, sys::stat::Mode};
+use rustix::fs::{Mode, OFlags};
 
 use super::{kernel, trees};
 use crate::{
@@ -63,7 +60,7 @@ impl Scratch {
         let attributes = libc::MOUNT_ATTR_NOSUID | libc::MOUNT_ATTR_NODEV | libc::MOUNT_ATTR_NOEXEC;
         let tree = kernel::new_filesystem("tmpfs", &[("size", &size), ("mode", "0700")], attributes).context(step)?;
         for (name, mode) in [(ROOT, 0o755), (NOTHING, 0o555), (CGROUPS, 0o755)] {
-            nix::sys::stat::mkdirat(Some(tree.as_raw_fd()), name, Mode::from_bits_truncate(mode)).context(step)?;
+            rustix::fs::mkdirat(&tree, name, Mode::from_bits_truncate(mode)).context(step)?;
         }
         let mut files = Vec::new();
         for (index, EtcFile { target, content }) in etc.iter().enumerate() {
@@ -76,7 +73,7 @@ impl Scratch {
             trees::refuse_proc(target)?;
             let file = create(&tree, TERMINATION_MESSAGE, 0o666).context(step)?;
             // Any user of the container may write it, whatever the umask is.
-            nix::sys::stat::fchmod(file.as_raw_fd(), Mode::from_bits_truncate(0o666)).context(step)?;
+            rustix::fs::fchmod(&file, Mode::from_bits_truncate(0o666)).context(step)?;
             message = Some(file);
             files.push((PathBuf::from(TERMINATION_MESSAGE), target.clone()));
         }
@@ -107,9 +104,7 @@ impl Scratch {
 
 /// The options of an overlay. Short names: they must fit a page and must not contain separators. Highest first, as the overlay wants it.
 fn link_layers(tree: &OwnedFd, intent: &Intent, [upper, work]: [&Path; 2]) -> Result<String, Error> {
-    let link = |target: &Path, name: &str| {
-        nix::unistd::symlinkat(target, Some(tree.as_raw_fd()), name).context(|| format!("link {}", target.display()))
-    };
+    let link = |target: &Path, name: &str| rustix::fs::symlinkat(target, tree, name).context(|| format!("link {}", target.display()));
     let mut names = Vec::new();
     for (index, layer) in intent.spec.layers.iter().enumerate() {
         link(layer, &index.to_string())?;
@@ -125,10 +120,8 @@ fn link_layers(tree: &OwnedFd, intent: &Intent, [upper, work]: [&Path; 2]) -> Re
 }
 
 fn create(tree: &OwnedFd, name: &str, mode: u32) -> io::Result<File> {
-    let flags = OFlag::O_CREAT | OFlag::O_EXCL | OFlag::O_RDWR | OFlag::O_CLOEXEC;
-    let fd = nix::fcntl::openat(Some(tree.as_fd().as_raw_fd()), name, flags, Mode::from_bits_truncate(mode))?;
-    // SAFETY: openat has just returned this descriptor, nobody else owns it.
-    Ok(unsafe { File::from_raw_fd(fd) })
+    let flags = OFlags::CREATE | OFlags::EXCL | OFlags::RDWR | OFlags::CLOEXEC;
+    Ok(rustix::fs::openat(tree, name, flags, Mode::from_bits_truncate(mode))?.into())
 }
 
 /// Locks the layers against removal of their image for as long as the container has them mounted.

@@ -7,7 +7,7 @@
 use std::{
     collections::BTreeSet,
     io,
-    os::fd::{FromRawFd, OwnedFd},
+    os::fd::OwnedFd,
     sync::{Arc, Mutex, PoisonError},
 };
 
@@ -16,8 +16,9 @@ use seccompiler::{BackendError, BpfProgram, SeccompAction, SeccompCmpArgLen, Sec
 use super::{
     seccomp_abi::Abi,
     seccomp_bpf::{self, CallSet},
-    seccomp_profile, seccomp_table as table,
+    seccomp_profile, seccomp_table,
 };
+use crate::sys;
 use crate::{Error, Seccomp, Security};
 
 /// clone(2) flags that make namespaces: CLONE_NEWNS, CGROUP, UTS, IPC, USER, PID, NET.
@@ -51,7 +52,7 @@ fn cached(capabilities: &BTreeSet<&'static str>) -> Result<Arc<Vec<BpfProgram>>,
     static COMPILED: Mutex<Compiled> = Mutex::new(Vec::new());
     // Others make no difference.
     let relevant: BTreeSet<&'static str> =
-        table::BY_CAPABILITY.iter().map(|(name, _)| *name).filter(|name| capabilities.contains(name)).collect();
+        seccomp_table::BY_CAPABILITY.iter().map(|(name, _)| *name).filter(|name| capabilities.contains(name)).collect();
     let mut compiled = COMPILED.lock().unwrap_or_else(PoisonError::into_inner);
     if let Some((_, filters)) = compiled.iter().find(|(key, _)| *key == relevant) {
         return Ok(filters.clone());
@@ -74,29 +75,14 @@ pub fn prepare() {
 /// Returns the descriptor for a `Listener` if the filter needs one.
 pub fn install(program: &BpfProgram) -> io::Result<Option<OwnedFd>> {
     if seccomp_bpf::notifies(program) {
-        match set_filter(program, libc::SECCOMP_FILTER_FLAG_NEW_LISTENER) {
-            // SAFETY: with this flag the result is a new descriptor, which has no other owner.
-            Ok(listener) => return Ok(Some(unsafe { OwnedFd::from_raw_fd(listener) })),
+        match sys::seccomp::install_filter_with_listener(program) {
+            Ok(listener) => return Ok(Some(listener)),
             // A process has at most one listener, and a container around this node may hold it.
             Err(error) if error.raw_os_error() == Some(libc::EBUSY) => {}
             Err(error) => return Err(error),
         }
     }
-    set_filter(program, 0).map(|_| None)
-}
-
-fn set_filter(program: &BpfProgram, flags: libc::c_ulong) -> io::Result<i32> {
-    const SET_MODE_FILTER: u32 = 1;
-    let length = u16::try_from(program.len()).map_err(|_| io::Error::other("the filter is too long"))?;
-    let program = libc::sock_fprog { len: length, filter: program.as_ptr().cast_mut().cast() };
-    // Without it kernels before 5.16 forbid whoever has a filter to speculate past stores, for good: Python and Ruby take up to twice as
-    // long then. It guards a program against code inside itself, and is left to programs by the other runtimes, too.
-    let flags = flags | libc::SECCOMP_FILTER_FLAG_SPEC_ALLOW;
-    // SAFETY: the structure and the program, whose instructions have the kernel's layout, are only read and outlive the call.
-    match unsafe { libc::syscall(libc::SYS_seccomp, SET_MODE_FILTER, flags, &raw const program) } {
-        result @ 0.. => Ok(result as i32),
-        _ => Err(io::Error::last_os_error()),
-    }
+    sys::seccomp::install_filter(program).map(|()| None)
 }
 
 fn default_filter(capabilities: &BTreeSet<&'static str>) -> Result<BpfProgram, Error> {
@@ -108,8 +94,8 @@ fn default_filter(capabilities: &BTreeSet<&'static str>) -> Result<BpfProgram, E
 fn compile_section(abi: Abi, capabilities: &BTreeSet<&'static str>) -> Result<BpfProgram, BackendError> {
     let mut calls = CallSet::default();
     let mut allow = |name: &str, conditions| abi.number(name).map_or(Ok(()), |number| calls.add(number, conditions));
-    let granted = table::BY_CAPABILITY.iter().filter(|(capability, _)| capabilities.contains(capability)).map(|(_, names)| names);
-    for name in table::ALWAYS.iter().chain(granted).flat_map(|names| names.split_whitespace()) {
+    let granted = seccomp_table::BY_CAPABILITY.iter().filter(|(capability, _)| capabilities.contains(capability)).map(|(_, names)| names);
+    for name in seccomp_table::ALWAYS.iter().chain(granted).flat_map(|names| names.split_whitespace()) {
         allow(name, Vec::new())?;
     }
     // These calls use only the low half of the register, so the high half must not affect a match.
@@ -129,7 +115,7 @@ fn compile_section(abi: Abi, capabilities: &BTreeSet<&'static str>) -> Result<Bp
     if let Some(socketcall) = abi.number("socketcall") {
         section.extend(seccomp_bpf::intercept(socketcall, Some(SOCKETCALL_SOCKET), libc::SECCOMP_RET_USER_NOTIF));
     }
-    section.extend(calls.compile(SeccompAction::Allow, SeccompAction::Errno(libc::EPERM as u32), table::NEWEST)?);
+    section.extend(calls.compile(SeccompAction::Allow, SeccompAction::Errno(libc::EPERM as u32), seccomp_table::NEWEST)?);
     Ok(section)
 }
 
@@ -173,7 +159,7 @@ mod tests {
                     assert_eq!(run(abi.number(name).unwrap(), argument), expected, "{abi:?} {name}({argument:#x})");
                 }
             }
-            assert_eq!(run(table::NEWEST + 1, 0), [RETURN_ENOSYS; 2]);
+            assert_eq!(run(seccomp_table::NEWEST + 1, 0), [RETURN_ENOSYS; 2]);
             if let Some(socketcall) = abi.number("socketcall") {
                 assert_eq!(run(socketcall, (1 << 32) | 1), [libc::SECCOMP_RET_USER_NOTIF; 2]);
                 assert_eq!(run(socketcall, 2), [ALLOW; 2]);
@@ -184,7 +170,7 @@ mod tests {
     #[test]
     #[cfg(target_arch = "x86_64")]
     fn every_name_in_the_table_exists() {
-        let lists = table::ALWAYS.iter().chain(table::BY_CAPABILITY.iter().map(|(_, names)| names));
+        let lists = seccomp_table::ALWAYS.iter().chain(seccomp_table::BY_CAPABILITY.iter().map(|(_, names)| names));
         for name in lists.flat_map(|names| names.split_whitespace()) {
             assert!(ABIS.iter().any(|abi| abi.number(name).is_some()), "{name}");
         }

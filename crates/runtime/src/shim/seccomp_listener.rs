@@ -2,9 +2,11 @@
 //!
 //! See seccomp_unotify(2), and `socketcall` for the reason.
 
-use std::os::fd::{AsFd, AsRawFd, OwnedFd};
+use std::os::fd::{AsFd, OwnedFd};
 
 use nix::poll::{PollFd, PollFlags};
+
+use crate::sys;
 
 /// The notification descriptor of one installed filter. Once it is closed, the call fails with
 /// ENOSYS.
@@ -21,15 +23,10 @@ impl Listener {
         if !events.contains(PollFlags::POLLIN) {
             return events.is_empty().then_some(self);
         }
-        // SAFETY: the structure consists of integers.
-        let mut request: libc::seccomp_notif = unsafe { std::mem::zeroed() };
-        // SAFETY: the kernel writes one `seccomp_notif`. This fails if a signal withdrew the call.
-        if unsafe { libc::ioctl(self.0.as_raw_fd(), libc::SECCOMP_IOCTL_NOTIF_RECV, &raw mut request) } == 0 {
+        if let Ok(request) = sys::seccomp::receive_notification(self.0.as_fd()) {
             redirect(request.pid as i32, child);
             // A redirected call no longer waits for this response.
-            let response = libc::seccomp_notif_resp { id: request.id, val: 0, error: -libc::ENOSYS, flags: 0 };
-            // SAFETY: the kernel reads one `seccomp_notif_resp`.
-            unsafe { libc::ioctl(self.0.as_raw_fd(), libc::SECCOMP_IOCTL_NOTIF_SEND, &raw const response) };
+            let _ = sys::seccomp::reject_call(self.0.as_fd(), request.id, libc::ENOSYS);
         }
         Some(self)
     }

@@ -7,22 +7,22 @@
 //! Executing the whole binary for every container costs more than all the container's namespaces together; a fork of a process that has
 //! touched little memory does not.
 
+// For `close_all_but`.
+#![allow(unsafe_code)]
+
 use std::{
     ffi::OsStr,
     fs::{self, File},
-    io::{self, IoSliceMut},
+    io,
     os::{
-        fd::{AsFd, AsRawFd, FromRawFd, OwnedFd},
+        fd::{AsFd, AsRawFd, OwnedFd},
         unix::{ffi::OsStrExt, net::UnixStream, process::CommandExt},
     },
     panic::AssertUnwindSafe,
     path::Path,
 };
 
-use nix::{
-    sys::socket::{ControlMessageOwned, MsgFlags, recvmsg},
-    unistd::ForkResult,
-};
+use nix::unistd::ForkResult;
 
 use super::{
     empty_namespace::EmptyNamespace,
@@ -37,6 +37,8 @@ use crate::linux::{
     rootless,
     spawner::{CONTAINER, EXEC, MAX_REQUEST_BYTES, PAUSE},
 };
+use crate::shim::control;
+use crate::sys;
 
 /// Shims are killed after everything else when the machine runs out of memory; their containers are not.
 const SHIM_OOM_SCORE: &str = "-998";
@@ -47,7 +49,7 @@ const SEALED: &str = "--sealed";
 
 /// Serves until the agent has ended; the exit code. Standard input is the socket.
 pub fn serve(option: Option<&OsStr>) -> u8 {
-    match prepare(option).and_then(|socket| accept(&socket)) {
+    match prepare(option).and_then(accept) {
         Ok(()) => 0,
         Err(error) => {
             super::tell(format_args!("spawner: {error}"));
@@ -61,8 +63,8 @@ fn prepare(option: Option<&OsStr>) -> io::Result<OwnedFd> {
         return Err(seal());
     }
     let socket = io::stdin().as_fd().try_clone_to_owned()?;
-    // SAFETY: this process has just begun: it owns no others. What the server was started with is nothing for those who come from here.
-    unsafe { kernel::close_all_but(socket.as_fd()) }?;
+    // SAFETY: this runs first in `main`, so all other descriptors are inherited and have no owner.
+    unsafe { sys::process::close_all_but(socket.as_fd()) }?;
     run::replace(&File::open("/dev/null")?, libc::STDIN_FILENO)?;
     // Fails only if this process already leads a session, which is what is wanted.
     let _ = nix::unistd::setsid();
@@ -109,35 +111,21 @@ fn seal() -> io::Error {
     command.args(arguments.iter().skip(1)).arg(SEALED).exec()
 }
 
-fn accept(socket: &OwnedFd) -> io::Result<()> {
+fn accept(socket: OwnedFd) -> io::Result<()> {
     let mut buffer = vec![0; MAX_REQUEST_BYTES];
     loop {
-        let mut control = nix::cmsg_space!([std::os::fd::RawFd; 1]);
-        let (count, report) = {
-            let mut parts = [IoSliceMut::new(&mut buffer)];
-            let message = match recvmsg::<()>(socket.as_raw_fd(), &mut parts, Some(&mut control), MsgFlags::MSG_CMSG_CLOEXEC) {
-                Err(nix::errno::Errno::EINTR) => continue,
-                result => result?,
-            };
-            let mut report = None;
-            for part in message.cmsgs()? {
-                if let ControlMessageOwned::ScmRights(descriptors) = part {
-                    // SAFETY: the kernel has just made these descriptors for this process.
-                    report = descriptors.into_iter().map(|fd| unsafe { OwnedFd::from_raw_fd(fd) }).fold(None, |_, fd| Some(fd));
-                }
-            }
-            (message.bytes, report)
+        let (count, mut descriptors) = match control::receive(&socket, &mut buffer) {
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
+            result => result?,
         };
         if count == 0 {
             return Ok(());
         }
-        let Some(report) = report else { continue };
-        // SAFETY: this process has one thread.
-        match unsafe { nix::unistd::fork() } {
+        let Some(report) = descriptors.pop() else { continue };
+        match sys::process::fork() {
             Ok(ForkResult::Parent { .. }) => {}
             Ok(ForkResult::Child) => {
-                // SAFETY: the copy of the descriptor belongs to this process, which does not use it and never returns to code that does.
-                unsafe { libc::close(socket.as_raw_fd()) };
+                drop(socket);
                 become_shim(&buffer[..count], report)
             }
             // The descriptor closes, which tells the agent.
@@ -150,8 +138,7 @@ fn become_shim(request: &[u8], report: OwnedFd) -> ! {
     let _ = nix::unistd::setsid();
     signals::hear_of_children();
     let code = std::panic::catch_unwind(AssertUnwindSafe(|| answer(request, File::from(report)))).unwrap_or(101);
-    // SAFETY: ends the process without running what was registered by the process that it was forked from.
-    unsafe { libc::_exit(code.into()) }
+    sys::process::exit(code.into())
 }
 
 fn answer(request: &[u8], report: File) -> u8 {

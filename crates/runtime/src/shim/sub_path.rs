@@ -13,9 +13,10 @@ use std::{
 
 use nix::{
     errno::Errno,
-    fcntl::{OFlag, ResolveFlag, readlinkat},
+    fcntl::{OFlag, readlinkat},
     sys::stat::{Mode, fchmod, mkdirat},
 };
+use rustix::fs::ResolveFlags;
 
 use super::inside_root;
 
@@ -78,7 +79,7 @@ fn relative_to(volume: &Path, target: &Path) -> Option<PathBuf> {
 }
 
 fn beneath(root: &File, path: &Path, flags: OFlag) -> Result<OwnedFd, Errno> {
-    inside_root::resolve(root, path, flags, ResolveFlag::RESOLVE_BENEATH)
+    inside_root::resolve(root, path, flags, ResolveFlags::BENEATH)
 }
 
 #[cfg(test)]

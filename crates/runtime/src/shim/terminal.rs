@@ -5,10 +5,14 @@
 
 use std::{
     io,
-    os::fd::{AsRawFd, FromRawFd, OwnedFd},
+    os::fd::{BorrowedFd, OwnedFd},
 };
 
 use nix::fcntl::OFlag;
+use rustix::{
+    pty::{self, OpenptFlags},
+    termios::{Winsize, tcsetwinsize},
+};
 
 use super::inside_root;
 use crate::{Error, error::Context as _};
@@ -28,16 +32,15 @@ pub fn announce(environment: &mut Vec<(String, String)>) {
 /// The controlling terminal of this session from now on: our end, which does not block, and the program's.
 pub fn open_controlling() -> Result<(OwnedFd, OwnedFd), Error> {
     let ours = inside_root::open_device("/dev/ptmx", PTMX, OFlag::O_RDWR).context(|| "open a terminal".into())?;
-    let raw = ours.as_raw_fd();
-    let done = |result: libc::c_int| if result < 0 { Err(io::Error::last_os_error()) } else { Ok(result) };
-    let unlocked: libc::c_int = 0;
-    // SAFETY: the descriptor is a terminal multiplexer; the kernel reads one int.
-    done(unsafe { libc::ioctl(raw, libc::TIOCSPTLCK, &raw const unlocked) }).context(|| "unlock a terminal".into())?;
-    // Without a look at any path. SAFETY: as above; the argument is flags.
-    let peer = done(unsafe { libc::ioctl(raw, libc::TIOCGPTPEER, libc::O_RDWR | libc::O_NOCTTY | libc::O_CLOEXEC) });
-    // SAFETY: just opened, nobody else owns it.
-    let theirs = unsafe { OwnedFd::from_raw_fd(peer.context(|| "open a terminal".into())?) };
-    // SAFETY: plain call on an open terminal, by the leader of a session that has none.
-    done(unsafe { libc::ioctl(theirs.as_raw_fd(), libc::TIOCSCTTY, 0) }).context(|| "make it the controlling terminal".into())?;
-    Ok((ours, theirs))
+    pty::unlockpt(&ours).context(|| "unlock a terminal".into())?;
+    // This avoids resolving a path that the container controls.
+    let flags = OpenptFlags::RDWR | OpenptFlags::NOCTTY | OpenptFlags::CLOEXEC;
+    let peer = pty::ioctl_tiocgptpeer(&ours, flags).context(|| "open a terminal".into())?;
+    rustix::process::ioctl_tiocsctty(&peer).context(|| "make it the controlling terminal".into())?;
+    Ok((ours, peer))
+}
+
+/// Sets the size of a terminal, which sends SIGWINCH to its foreground process group.
+pub fn resize(terminal: BorrowedFd<'_>, columns: u16, rows: u16) -> io::Result<()> {
+    Ok(tcsetwinsize(terminal, Winsize { ws_row: rows, ws_col: columns, ws_xpixel: 0, ws_ypixel: 0 })?)
 }

@@ -58,7 +58,7 @@ impl Network {
         tracing::warn!("somebody has removed the bridge {name} of the Pod network; it is made anew");
         let bridge = self.make_bridge(subnet)?;
         for outer in pair_names(&self.directories)? {
-            match netlink.put_under(&outer, bridge).and_then(|()| link::send_back(&outer, &mut netlink)) {
+            match netlink.attach_to_bridge(&outer, bridge).and_then(|()| link::send_back(&outer, &mut netlink)) {
                 // Its Pod has just gone.
                 Err(error) if error.raw_os_error() == Some(libc::ENODEV) => {}
                 joined => joined.context(step)?,

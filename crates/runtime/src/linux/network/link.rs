@@ -80,7 +80,7 @@ impl Network {
                 self.make_pair(link, address, host_netlink)?;
                 let made = netlink.index(name).context(step)?.ok_or_else(|| Error::Failed(format!("interface {name} vanished")))?;
                 // Pods have IPv4. One that does nothing then sends nothing, and its namespace can serve again. Some machines have no IPv6.
-                let _ = netlink.without_ipv6_address(made);
+                let _ = netlink.disable_ipv6_link_local(made);
                 ignore_routers(name);
                 made
             }
@@ -102,7 +102,7 @@ impl Network {
             Link::Whole => vec![AddressRange::EVERYTHING],
             Link::Services => only_gateway.into_iter().chain(services).collect(),
         };
-        destinations.into_iter().try_for_each(|to| netlink.add_route_over(inner, to, gateway)).context(step)
+        destinations.into_iter().try_for_each(|to| netlink.add_onlink_route(inner, to, gateway)).context(step)
     }
 
     /// One end at the bridge, the other in the calling thread's namespace.
@@ -199,7 +199,7 @@ impl Network {
     pub(super) fn take_back(&self, address: Ipv4Addr) {
         let Some((outer, index)) = self.state().left_behind.remove(&address) else { return };
         // Mostly it is gone, and its name or its number may be another one's.
-        let delete = |mut netlink: Netlink| if netlink.index(&outer)? == Some(index) { netlink.delete_numbered(index) } else { Ok(()) };
+        let delete = |mut netlink: Netlink| if netlink.index(&outer)? == Some(index) { netlink.delete_by_index(index) } else { Ok(()) };
         if let Err(error) = Netlink::open().and_then(delete) {
             tracing::warn!(%address, %error, "the last Pod of this address may still answer for it");
         }
@@ -219,7 +219,7 @@ fn own_interface(netlink: &mut Netlink) -> io::Result<u32> {
 /// where they came from when the Pod meets itself behind a Service.
 pub(super) fn send_back(outer: &str, host_netlink: &mut Netlink) -> io::Result<()> {
     if !pod_side::is_apart() && fs::read(BRIDGE_FILTERED).is_ok_and(|value| value.starts_with(b"1")) {
-        host_netlink.send_back(outer)?;
+        host_netlink.enable_hairpin(outer)?;
     }
     Ok(())
 }

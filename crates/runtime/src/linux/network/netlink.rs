@@ -1,389 +1,233 @@
-//! The few rtnetlink requests that Pod networking needs, written by hand: synchronous, usable on any thread and so in any network
-//! namespace.
+//! Configures links, addresses and routes through rtnetlink.
 //!
-//! In: interface names, addresses. Out: requests acknowledged by the kernel.
-//! Never: keeps state; a socket belongs to the namespace that it was opened in.
+//! Requests are synchronous, so they work on a thread that has entered a Pod's network namespace.
+//! Only the needed parts of a response are decoded: the full parser rejects a message if any of its
+//! attributes has an unexpected layout, and layouts vary between kernel versions.
 
 pub mod conntrack;
+mod socket;
 
-use std::{
-    io,
-    net::Ipv4Addr,
-    os::fd::{AsRawFd, OwnedFd, RawFd},
+use std::{io, net::Ipv4Addr, os::fd::RawFd};
+
+use netlink_packet_core::{Emitable, NLM_F_CREATE, NLM_F_DUMP, NLM_F_EXCL};
+use netlink_packet_route::{
+    AddressFamily, RouteNetlinkMessage as Request,
+    address::{AddressAttribute, AddressMessage},
+    link::{
+        AfSpecInet6, AfSpecUnspec, In6AddrGenMode, InfoBridgePort, InfoData, InfoKind, InfoPortData, InfoPortKind, InfoVeth, LinkAttribute,
+        LinkFlags, LinkHeader, LinkInfo, LinkMessage,
+    },
+    route::{RouteAttribute, RouteFlags, RouteHeader, RouteMessage, RouteProtocol, RouteType},
 };
 
-use nix::{
-    errno::Errno,
-    sys::socket::{AddressFamily, MsgFlags, SockFlag, SockProtocol, SockType, recv, send, socket},
-};
-
+use self::socket::{Socket, find_attribute, to_io_error};
 use crate::{
     forwarding::{AddressRange, PodRoute},
     pod_side,
 };
 
-/// Bytes for one answer; acknowledgements and single links are far smaller.
-const ANSWER_BYTES: usize = 32 * 1024;
+/// Marks the routes to other nodes' Pods. The number is unassigned in iproute2's `rt_protos`.
+const POD_ROUTE_PROTOCOL: RouteProtocol = RouteProtocol::Other(112);
 
-const IFLA_IFNAME: u16 = libc::IFLA_IFNAME;
-const IFLA_INFO_KIND: u16 = 1;
-const IFLA_INFO_DATA: u16 = 2;
-const IFLA_INFO_SLAVE_KIND: u16 = 4;
-const IFLA_INFO_SLAVE_DATA: u16 = 5;
-const IFLA_BRPORT_MODE: u16 = 4;
-const IFLA_INET6_ADDR_GEN_MODE: u16 = 8;
-const IN6_ADDR_GEN_MODE_NONE: u8 = 1;
-const VETH_INFO_PEER: u16 = 1;
-/// The next hop is to be reached on the link, although no route says so.
-const RTNH_F_ONLINK: u32 = 4;
-/// Who made a route, by which ours are told from others' (a number that iproute2's rt_protos does not name).
-const ROUTE_PROTOCOL: u8 = 112;
-const NLA_F_NESTED: u16 = 0x8000;
-const HEADER_BYTES: usize = 16;
-
-/// Of an interface, in the order of transmission.
+/// A MAC address.
 pub type HardwareAddress = [u8; 6];
 
-/// A netlink socket in one network namespace, whichever its user is in.
-pub struct Netlink {
-    socket: OwnedFd,
-    sequence: u32,
-}
-
-/// A message under construction.
-struct Request(Vec<u8>);
-
-impl Request {
-    fn new(kind: u16, flags: i32) -> Self {
-        let mut bytes = vec![0; HEADER_BYTES];
-        bytes[4..6].copy_from_slice(&kind.to_ne_bytes());
-        bytes[6..8].copy_from_slice(&((flags | libc::NLM_F_REQUEST | libc::NLM_F_ACK) as u16).to_ne_bytes());
-        Request(bytes)
-    }
-
-    /// `struct ifinfomsg`; `up` sets the interface up.
-    fn link(mut self, index: u32, up: bool) -> Self {
-        let flags = if up { libc::IFF_UP as u32 } else { 0 };
-        self.0.extend([0; 4]);
-        self.0.extend(index.to_ne_bytes());
-        self.0.extend(flags.to_ne_bytes());
-        self.0.extend(flags.to_ne_bytes());
-        self
-    }
-
-    fn bytes(mut self, bytes: &[u8]) -> Self {
-        self.0.extend(bytes);
-        self
-    }
-
-    fn attribute(mut self, kind: u16, payload: &[u8]) -> Self {
-        self.0.extend(((4 + payload.len()) as u16).to_ne_bytes());
-        self.0.extend(kind.to_ne_bytes());
-        self.0.extend(payload);
-        self.0.resize(self.0.len().next_multiple_of(4), 0);
-        self
-    }
-
-    fn name(self, name: &str) -> Self {
-        self.attribute(IFLA_IFNAME, &[name.as_bytes(), &[0]].concat())
-    }
-
-    /// `struct rtmsg` and what belongs to it.
-    fn route(self, route: PodRoute) -> Self {
-        let mut head = vec![
-            libc::AF_INET as u8,
-            route.pods.prefix(),
-            0,
-            0,
-            libc::RT_TABLE_MAIN,
-            ROUTE_PROTOCOL,
-            libc::RT_SCOPE_UNIVERSE,
-            libc::RTN_UNICAST,
-        ];
-        head.extend(0u32.to_ne_bytes());
-        self.bytes(&head).attribute(libc::RTA_DST, &route.pods.bits().0.to_be_bytes()).attribute(libc::RTA_GATEWAY, &route.gateway.octets())
-    }
-
-    fn nested(mut self, kind: u16, inside: impl FnOnce(Request) -> Request) -> Self {
-        let start = self.0.len();
-        self.0.extend([0; 2]);
-        self.0.extend((kind | NLA_F_NESTED).to_ne_bytes());
-        let mut all = inside(self);
-        let length = (all.0.len() - start) as u16;
-        all.0[start..start + 2].copy_from_slice(&length.to_ne_bytes());
-        all
-    }
-}
+/// An rtnetlink connection to one network namespace, usable from any thread.
+pub struct Netlink(Socket);
 
 impl Netlink {
-    /// Opens where the Pods' bridge is.
+    /// Connects to the network namespace of the Pod bridge.
     pub fn open() -> io::Result<Self> {
         pod_side::on(Self::open_here)
     }
 
-    /// Opens in the current thread's network namespace.
+    /// Connects to the calling thread's network namespace.
     pub fn open_here() -> io::Result<Self> {
-        let socket = socket(AddressFamily::Netlink, SockType::Raw, SockFlag::SOCK_CLOEXEC, SockProtocol::NetlinkRoute)?;
-        Ok(Netlink { socket, sequence: 0 })
+        Socket::open(None).map(Netlink)
     }
 
-    /// Number of an interface; `None` if it does not exist.
+    /// Returns the index of a link, or `None` if it does not exist.
     pub fn index(&mut self, name: &str) -> io::Result<Option<u32>> {
-        let answer = self.exchange(Request::new(libc::RTM_GETLINK, 0).link(0, false).name(name));
-        match answer {
-            Ok(Some(message)) => Ok(message.get(HEADER_BYTES + 4..HEADER_BYTES + 8).map(|b| u32::from_ne_bytes([b[0], b[1], b[2], b[3]]))),
-            Ok(None) => Ok(None),
-            Err(error) if error.raw_os_error() == Some(libc::ENODEV) => Ok(None),
-            Err(error) => Err(error),
-        }
+        let responses = ignore_errno(libc::ENODEV, self.0.request(Request::GetLink(link_by_name(name, [])), 0))?;
+        responses.last().map(|link| LinkHeader::parse(link).map(|header| header.index).map_err(to_io_error)).transpose()
     }
 
-    /// Makes a bridge with a hardware address of its own; fine if it exists.
+    /// Creates a bridge unless it exists.
     pub fn add_bridge(&mut self, name: &str, address: HardwareAddress) -> io::Result<()> {
-        let request = Request::new(libc::RTM_NEWLINK, libc::NLM_F_CREATE | libc::NLM_F_EXCL)
-            .link(0, false)
-            .name(name)
-            .attribute(libc::IFLA_ADDRESS, &address)
-            .nested(libc::IFLA_LINKINFO, |info| info.attribute(IFLA_INFO_KIND, b"bridge"));
-        existing_is_fine(self.exchange(request))
+        let info = LinkAttribute::LinkInfo(vec![LinkInfo::Kind(InfoKind::Bridge)]);
+        let bridge = link_by_name(name, [LinkAttribute::Address(address.into()), info]);
+        ignore_errno(libc::EEXIST, self.create(Request::NewLink(bridge)))
     }
 
-    /// Makes a pair: `outer` here, up and under a bridge, and `inner` in the namespace behind `inner_namespace`. One request,
-    /// because each takes a lock that all network changes of the machine share. `address`: of the inner one's hardware.
+    /// Creates a veth pair: `outer` up and on `bridge`, `inner` with `address` in `inner_namespace`.
+    ///
+    /// This is a single request because each one takes the host-wide RTNL lock.
     pub fn add_pair(&mut self, outer: &str, bridge: u32, inner: &str, address: HardwareAddress, inner_namespace: RawFd) -> io::Result<()> {
-        let request = Request::new(libc::RTM_NEWLINK, libc::NLM_F_CREATE | libc::NLM_F_EXCL)
-            .link(0, true)
-            .name(outer)
-            .attribute(libc::IFLA_MASTER, &bridge.to_ne_bytes())
-            .nested(libc::IFLA_LINKINFO, |info| {
-                info.attribute(IFLA_INFO_KIND, b"veth").nested(IFLA_INFO_DATA, |data| {
-                    data.nested(VETH_INFO_PEER, |peer| {
-                        peer.link(0, false)
-                            .name(inner)
-                            .attribute(libc::IFLA_ADDRESS, &address)
-                            .attribute(libc::IFLA_NET_NS_FD, &inner_namespace.to_ne_bytes())
-                    })
-                })
-            });
-        self.exchange(request).map(|_| ())
+        let peer = link_by_name(inner, [LinkAttribute::Address(address.into()), LinkAttribute::NetNsFd(inner_namespace)]);
+        let info = vec![LinkInfo::Kind(InfoKind::Veth), LinkInfo::Data(InfoData::Veth(InfoVeth::Peer(peer)))];
+        let link = link_by_name(outer, [LinkAttribute::Controller(bridge), LinkAttribute::LinkInfo(info)]);
+        self.create(Request::NewLink(with_up_flag(link)))
     }
 
-    /// Lets the bridge send packets back to the interface that they came from. The same file in `/sys` does not wait for the lock of all
-    /// network changes: its writers try again and again, at the cost of everybody.
-    pub fn send_back(&mut self, name: &str) -> io::Result<()> {
-        let request = Request::new(libc::RTM_NEWLINK, 0).link(0, true).name(name).nested(libc::IFLA_LINKINFO, |info| {
-            info.attribute(IFLA_INFO_SLAVE_KIND, b"bridge").nested(IFLA_INFO_SLAVE_DATA, |data| data.attribute(IFLA_BRPORT_MODE, &[1]))
-        });
-        self.exchange(request).map(|_| ())
+    /// Lets the bridge send packets back through the port on which they arrived.
+    ///
+    /// The equivalent sysfs file is avoided because its writers spin on the RTNL lock.
+    pub fn enable_hairpin(&mut self, name: &str) -> io::Result<()> {
+        let port = InfoPortData::BridgePort(vec![InfoBridgePort::HairpinMode(true)]);
+        let info = LinkAttribute::LinkInfo(vec![LinkInfo::PortKind(InfoPortKind::Bridge), LinkInfo::PortData(port)]);
+        self.execute(Request::NewLink(with_up_flag(link_by_name(name, [info]))))
     }
 
-    pub fn put_under(&mut self, name: &str, bridge: u32) -> io::Result<()> {
-        let request = Request::new(libc::RTM_NEWLINK, 0).link(0, true).name(name).attribute(libc::IFLA_MASTER, &bridge.to_ne_bytes());
-        self.exchange(request).map(|_| ())
+    /// Adds a link to a bridge and brings it up.
+    pub fn attach_to_bridge(&mut self, name: &str, bridge: u32) -> io::Result<()> {
+        self.execute(Request::NewLink(with_up_flag(link_by_name(name, [LinkAttribute::Controller(bridge)]))))
     }
 
+    /// Brings a link up.
     pub fn set_up(&mut self, index: u32) -> io::Result<()> {
-        self.exchange(Request::new(libc::RTM_NEWLINK, 0).link(index, true)).map(|_| ())
+        self.execute(Request::NewLink(with_up_flag(link_by_index(index, []))))
     }
 
-    /// Keeps the kernel from giving an interface an IPv6 address, which it would announce and defend. Before it is up.
-    pub fn without_ipv6_address(&mut self, index: u32) -> io::Result<()> {
-        let request = Request::new(libc::RTM_NEWLINK, 0).link(index, false).nested(libc::IFLA_AF_SPEC, |families| {
-            families.nested(libc::AF_INET6 as u16, |family| family.attribute(IFLA_INET6_ADDR_GEN_MODE, &[IN6_ADDR_GEN_MODE_NONE]))
-        });
-        self.exchange(request).map(|_| ())
+    /// Stops the kernel from generating and announcing an IPv6 address. The link must still be down.
+    pub fn disable_ipv6_link_local(&mut self, index: u32) -> io::Result<()> {
+        let ipv6 = AfSpecUnspec::Inet6(vec![AfSpecInet6::AddrGenMode(In6AddrGenMode::None)]);
+        self.execute(Request::NewLink(link_by_index(index, [LinkAttribute::AfSpecUnspec(vec![ipv6])])))
     }
 
+    /// Sets the MAC address of a link.
     pub fn set_hardware_address(&mut self, index: u32, address: HardwareAddress) -> io::Result<()> {
-        let request = Request::new(libc::RTM_NEWLINK, 0).link(index, false).attribute(libc::IFLA_ADDRESS, &address);
-        self.exchange(request).map(|_| ())
+        self.execute(Request::NewLink(link_by_index(index, [LinkAttribute::Address(address.into())])))
     }
 
-    /// Removes an interface (and the other end of a pair); fine if it does not exist.
+    /// Deletes the named link and its veth peer, if it exists.
     pub fn delete(&mut self, name: &str) -> io::Result<()> {
-        self.delete_as(Request::new(libc::RTM_DELLINK, 0).link(0, false).name(name))
+        ignore_errno(libc::ENODEV, self.execute(Request::DelLink(link_by_name(name, []))))
     }
 
-    /// The same by its number.
-    pub fn delete_numbered(&mut self, index: u32) -> io::Result<()> {
-        self.delete_as(Request::new(libc::RTM_DELLINK, 0).link(index, false))
+    /// Deletes the link with this index and its veth peer, if it exists.
+    pub fn delete_by_index(&mut self, index: u32) -> io::Result<()> {
+        ignore_errno(libc::ENODEV, self.execute(Request::DelLink(link_by_index(index, []))))
     }
 
-    fn delete_as(&mut self, request: Request) -> io::Result<()> {
-        match self.exchange(request) {
-            Err(error) if error.raw_os_error() == Some(libc::ENODEV) => Ok(()),
-            result => result.map(|_| ()),
-        }
-    }
-
-    /// Gives an interface an address; fine if it has it.
+    /// Adds an address to a link unless it is already assigned.
     pub fn add_address(&mut self, index: u32, address: Ipv4Addr, prefix: u8) -> io::Result<()> {
-        let mut head = vec![libc::AF_INET as u8, prefix, 0, libc::RT_SCOPE_UNIVERSE];
-        head.extend(index.to_ne_bytes());
         let broadcast = Ipv4Addr::from(u32::from(address) | u32::MAX.checked_shr(u32::from(prefix)).unwrap_or(0));
-        let request = Request::new(libc::RTM_NEWADDR, libc::NLM_F_CREATE | libc::NLM_F_EXCL)
-            .bytes(&head)
-            .attribute(libc::IFA_LOCAL, &address.octets())
-            .attribute(libc::IFA_ADDRESS, &address.octets())
-            .attribute(libc::IFA_BROADCAST, &broadcast.octets());
-        existing_is_fine(self.exchange(request))
+        let mut message = build_address(index, address, prefix);
+        message.attributes.extend([AddressAttribute::Address(address.into()), AddressAttribute::Broadcast(broadcast)]);
+        ignore_errno(libc::EEXIST, self.create(Request::NewAddress(message)))
     }
 
-    /// Takes an address away from an interface. With the last one go its routes and what it knows of its neighbours.
+    /// Removes an address. Removing a link's last one also flushes its routes and neighbours.
     pub fn delete_address(&mut self, index: u32, address: Ipv4Addr, prefix: u8) -> io::Result<()> {
-        let mut head = vec![libc::AF_INET as u8, prefix, 0, 0];
-        head.extend(index.to_ne_bytes());
-        self.exchange(Request::new(libc::RTM_DELADDR, 0).bytes(&head).attribute(libc::IFA_LOCAL, &address.octets())).map(|_| ())
+        self.execute(Request::DelAddress(build_address(index, address, prefix)))
     }
 
-    /// Sends packets for `to` to `gateway`, which is behind interface `index` whatever that one's own network is.
-    pub fn add_route_over(&mut self, index: u32, to: AddressRange, gateway: Ipv4Addr) -> io::Result<()> {
-        let table = libc::RT_TABLE_MAIN;
-        let mut head = vec![libc::AF_INET as u8, to.prefix(), 0, 0, table, libc::RTPROT_BOOT, libc::RT_SCOPE_UNIVERSE, libc::RTN_UNICAST];
-        head.extend(RTNH_F_ONLINK.to_ne_bytes());
-        let request = Request::new(libc::RTM_NEWROUTE, libc::NLM_F_CREATE | libc::NLM_F_EXCL)
-            .bytes(&head)
-            .attribute(libc::RTA_DST, &to.bits().0.to_be_bytes())
-            .attribute(libc::RTA_GATEWAY, &gateway.octets())
-            .attribute(libc::RTA_OIF, &index.to_ne_bytes());
-        existing_is_fine(self.exchange(request))
+    /// Routes `destination` through `gateway`, which need not be in a subnet of link `index`.
+    pub fn add_onlink_route(&mut self, index: u32, destination: AddressRange, gateway: Ipv4Addr) -> io::Result<()> {
+        let mut message = build_route(destination, gateway, RouteProtocol::Boot);
+        message.header.flags = RouteFlags::Onlink;
+        message.attributes.push(RouteAttribute::Oif(index));
+        ignore_errno(libc::EEXIST, self.create(Request::NewRoute(message)))
     }
 
-    /// Sends packets for Pods of another machine there; fine if somebody else has a route for them already.
+    /// Adds a route to another node's Pods, unless that destination already has one.
     pub fn add_route(&mut self, route: PodRoute) -> io::Result<()> {
-        let request = Request::new(libc::RTM_NEWROUTE, libc::NLM_F_CREATE | libc::NLM_F_EXCL).route(route);
-        existing_is_fine(self.exchange(request))
+        ignore_errno(libc::EEXIST, self.create(Request::NewRoute(build_route(route.pods, route.gateway, POD_ROUTE_PROTOCOL))))
     }
 
-    /// Undoes that; fine if it is gone.
+    /// Deletes a route created by [`Self::add_route`], if it exists.
     pub fn delete_route(&mut self, route: PodRoute) -> io::Result<()> {
-        match self.exchange(Request::new(libc::RTM_DELROUTE, 0).route(route)) {
-            Err(error) if error.raw_os_error() == Some(libc::ESRCH) => Ok(()),
-            result => result.map(|_| ()),
-        }
+        ignore_errno(libc::ESRCH, self.execute(Request::DelRoute(build_route(route.pods, route.gateway, POD_ROUTE_PROTOCOL))))
     }
 
-    /// All routes that `add_route` made, also in another life.
+    /// Lists the routes created by [`Self::add_route`], including those of earlier processes.
     pub fn routes(&mut self) -> io::Result<Vec<PodRoute>> {
-        let head = [libc::AF_INET as u8, 0, 0, 0, libc::RT_TABLE_MAIN, ROUTE_PROTOCOL, 0, 0, 0, 0, 0, 0];
-        let answers = self.dump(Request::new(libc::RTM_GETROUTE, libc::NLM_F_DUMP).bytes(&head))?;
-        Ok(answers.iter().filter_map(|answer| own_route(answer)).collect())
+        let mut filter = RouteMessage::default();
+        filter.header.address_family = AddressFamily::Inet;
+        let responses = self.0.request(Request::GetRoute(filter), NLM_F_DUMP)?;
+        Ok(responses.iter().filter_map(|route| parse_pod_route(route)).collect())
     }
 
-    /// Sends one request whose answer has many parts.
-    fn dump(&mut self, request: Request) -> io::Result<Vec<Vec<u8>>> {
-        self.send(request)?;
-        let mut answers = Vec::new();
-        loop {
-            let buffer = self.receive()?;
-            for message in messages(&buffer) {
-                match message.acknowledgement(self.sequence) {
-                    Some(0) => return Ok(answers),
-                    Some(error) => return Err(io::Error::from_raw_os_error(error)),
-                    None if message.kind() == libc::NLMSG_DONE => return Ok(answers),
-                    None => answers.push(message.0.to_vec()),
-                }
-            }
-        }
+    fn create(&mut self, request: Request) -> io::Result<()> {
+        self.0.request(request, NLM_F_CREATE | NLM_F_EXCL).map(drop)
     }
 
-    fn send(&mut self, request: Request) -> io::Result<()> {
-        self.sequence += 1;
-        let mut bytes = request.0;
-        let length = bytes.len() as u32;
-        bytes[0..4].copy_from_slice(&length.to_ne_bytes());
-        bytes[8..12].copy_from_slice(&self.sequence.to_ne_bytes());
-        // Without an address it goes to the kernel.
-        send(self.socket.as_raw_fd(), &bytes, MsgFlags::empty())?;
-        Ok(())
-    }
-
-    fn receive(&mut self) -> io::Result<Vec<u8>> {
-        loop {
-            let mut buffer = vec![0u8; ANSWER_BYTES];
-            match recv(self.socket.as_raw_fd(), &mut buffer, MsgFlags::empty()) {
-                Ok(count) => {
-                    buffer.truncate(count);
-                    return Ok(buffer);
-                }
-                Err(Errno::EINTR) => {}
-                Err(error) => return Err(error.into()),
-            }
-        }
-    }
-
-    /// Sends one request. The first message that is not an acknowledgement is returned.
-    fn exchange(&mut self, request: Request) -> io::Result<Option<Vec<u8>>> {
-        self.send(request)?;
-        let mut answer = None;
-        loop {
-            let buffer = self.receive()?;
-            for message in messages(&buffer) {
-                match message.acknowledgement(self.sequence) {
-                    Some(0) => return Ok(answer),
-                    Some(error) => return Err(io::Error::from_raw_os_error(error)),
-                    None => answer = Some(message.0.to_vec()),
-                }
-            }
-        }
+    fn execute(&mut self, request: Request) -> io::Result<()> {
+        self.0.request(request, 0).map(drop)
     }
 }
 
-fn existing_is_fine(result: io::Result<Option<Vec<u8>>>) -> io::Result<()> {
+fn ignore_errno<T: Default>(errno: i32, result: io::Result<T>) -> io::Result<T> {
     match result {
-        Err(error) if error.raw_os_error() == Some(libc::EEXIST) => Ok(()),
-        result => result.map(|_| ()),
+        Err(error) if error.raw_os_error() == Some(errno) => Ok(T::default()),
+        result => result,
     }
 }
 
-struct Message<'a>(&'a [u8]);
+fn link_by_index(index: u32, attributes: impl IntoIterator<Item = LinkAttribute>) -> LinkMessage {
+    let mut message = LinkMessage::default();
+    message.header.index = index;
+    message.attributes.extend(attributes);
+    message
+}
 
-/// The route in an answer, if it is one that `add_route` made.
-fn own_route(answer: &[u8]) -> Option<PodRoute> {
-    const ROUTE_BYTES: usize = 12;
-    let head = answer.get(HEADER_BYTES..HEADER_BYTES + ROUTE_BYTES)?;
-    if head[0] != libc::AF_INET as u8 || head[4] != libc::RT_TABLE_MAIN || head[5] != ROUTE_PROTOCOL {
+fn link_by_name(name: &str, attributes: impl IntoIterator<Item = LinkAttribute>) -> LinkMessage {
+    link_by_index(0, [LinkAttribute::IfName(name.into())].into_iter().chain(attributes))
+}
+
+fn with_up_flag(mut message: LinkMessage) -> LinkMessage {
+    message.header.flags = LinkFlags::Up;
+    message.header.change_mask = LinkFlags::Up;
+    message
+}
+
+fn build_address(index: u32, address: Ipv4Addr, prefix: u8) -> AddressMessage {
+    let mut message = AddressMessage::default();
+    message.header.family = AddressFamily::Inet;
+    message.header.prefix_len = prefix;
+    message.header.index = index;
+    message.attributes.push(AddressAttribute::Local(address.into()));
+    message
+}
+
+fn build_route(destination: AddressRange, gateway: Ipv4Addr, protocol: RouteProtocol) -> RouteMessage {
+    let mut message = RouteMessage::default();
+    message.header.address_family = AddressFamily::Inet;
+    message.header.destination_prefix_length = destination.prefix();
+    message.header.table = RouteHeader::RT_TABLE_MAIN;
+    message.header.protocol = protocol;
+    message.header.kind = RouteType::Unicast;
+    let network = Ipv4Addr::from(destination.bits().0);
+    message.attributes = vec![RouteAttribute::Destination(network.into()), RouteAttribute::Gateway(gateway.into())];
+    message
+}
+
+fn parse_pod_route(payload: &[u8]) -> Option<PodRoute> {
+    let header = RouteHeader::parse(payload).ok()?;
+    if (header.address_family, header.table, header.protocol) != (AddressFamily::Inet, RouteHeader::RT_TABLE_MAIN, POD_ROUTE_PROTOCOL) {
         return None;
     }
-    let address = |payload: &[u8]| <[u8; 4]>::try_from(payload).ok().map(Ipv4Addr::from);
-    let (mut destination, mut gateway) = (None, None);
-    let mut rest = answer.get(HEADER_BYTES + ROUTE_BYTES..)?;
-    while let Some(header) = rest.get(..4) {
-        let length = usize::from(u16::from_ne_bytes([header[0], header[1]]));
-        let payload = rest.get(4..length)?;
-        match u16::from_ne_bytes([header[2], header[3]]) {
-            libc::RTA_DST => destination = address(payload),
-            libc::RTA_GATEWAY => gateway = address(payload),
-            _ => {}
-        }
-        rest = rest.get(length.next_multiple_of(4)..).unwrap_or_default();
-    }
-    Some(PodRoute { pods: AddressRange::new(destination?, head[1])?, gateway: gateway? })
+    let attributes = payload.get(header.buffer_len()..)?;
+    let address = |kind| <[u8; 4]>::try_from(find_attribute(attributes, kind)?).ok().map(Ipv4Addr::from);
+    let pods = AddressRange::new(address(libc::RTA_DST)?, header.destination_prefix_length)?;
+    Some(PodRoute { pods, gateway: address(libc::RTA_GATEWAY)? })
 }
 
-impl Message<'_> {
-    fn kind(&self) -> i32 {
-        i32::from(u16::from_ne_bytes([self.0[4], self.0[5]]))
-    }
+#[cfg(test)]
+mod tests {
+    use netlink_packet_core::DefaultNla;
 
-    /// The error number of an acknowledgement of request `sequence`; 0 is success.
-    fn acknowledgement(&self, sequence: u32) -> Option<i32> {
-        let kind = u16::from_ne_bytes([self.0[4], self.0[5]]);
-        let for_request = u32::from_ne_bytes([self.0[8], self.0[9], self.0[10], self.0[11]]);
-        let code = self.0.get(HEADER_BYTES..HEADER_BYTES + 4)?;
-        (i32::from(kind) == libc::NLMSG_ERROR && for_request == sequence).then(|| -i32::from_ne_bytes([code[0], code[1], code[2], code[3]]))
-    }
-}
+    use super::*;
 
-fn messages(mut buffer: &[u8]) -> Vec<Message<'_>> {
-    let mut all = Vec::new();
-    while buffer.len() >= HEADER_BYTES {
-        let length = u32::from_ne_bytes([buffer[0], buffer[1], buffer[2], buffer[3]]) as usize;
-        if length < HEADER_BYTES || length > buffer.len() {
-            break;
+    #[test]
+    fn parses_own_routes_despite_unexpected_attributes() {
+        let route = PodRoute { pods: "10.244.3.0/24".parse().unwrap(), gateway: Ipv4Addr::new(192, 0, 2, 1) };
+        for (protocol, expected) in [(POD_ROUTE_PROTOCOL, Some(route)), (RouteProtocol::Boot, None)] {
+            let mut message = build_route(route.pods, route.gateway, protocol);
+            message.attributes.insert(0, RouteAttribute::Other(DefaultNla::new(libc::RTA_CACHEINFO, vec![0; 3])));
+            let mut payload = vec![0; message.buffer_len()];
+            message.emit(&mut payload);
+            assert_eq!(parse_pod_route(&payload), expected);
         }
-        all.push(Message(&buffer[..length]));
-        buffer = &buffer[length.next_multiple_of(4).min(buffer.len())..];
     }
-    all
 }

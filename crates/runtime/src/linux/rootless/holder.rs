@@ -8,7 +8,7 @@ use std::{
     fs::File,
     io::{self, Read, Write},
     os::{
-        fd::{AsRawFd, OwnedFd},
+        fd::{AsFd, AsRawFd, OwnedFd},
         unix::{net::UnixStream, process::CommandExt},
     },
     process::{Child, Command, Stdio},
@@ -17,9 +17,11 @@ use std::{
 use nix::{
     fcntl::{FcntlArg, FdFlag, OFlag, fcntl},
     sched::{CloneFlags, unshare},
-    unistd::{ForkResult, fork, pipe2},
+    unistd::{ForkResult, pipe2},
 };
 
+use crate::sys;
+use crate::sys::process::Disposition;
 use crate::{
     Error,
     error::Context as _,
@@ -36,8 +38,7 @@ pub fn start(record: impl FnOnce(&ProcessIdentity) -> Result<(), Error>) -> Resu
     let (mut line, line_end) = UnixStream::pair().context(step)?;
     // Its writing end is the holder's alone; what reads it sees the holder's end.
     let (life, life_end) = pipe2(OFlag::O_CLOEXEC).context(step)?;
-    // SAFETY: this process has one thread.
-    let child = match unsafe { fork() }.context(step)? {
+    let child = match sys::process::fork().context(step)? {
         ForkResult::Parent { child } => child,
         ForkResult::Child => {
             drop((line, life));
@@ -60,24 +61,14 @@ fn hold(mut line: UnixStream, life: &OwnedFd) -> ! {
     let _ = nix::unistd::chdir("/");
     let _ = nix::sys::prctl::set_name(c"piecework-hold");
     for signal in [libc::SIGHUP, libc::SIGINT, libc::SIGPIPE] {
-        // SAFETY: ignoring a signal installs no handler; the process has one thread.
-        unsafe { libc::signal(signal, libc::SIG_IGN) };
+        sys::process::set_disposition(signal, Disposition::Ignore);
     }
     let made = unshare(CloneFlags::CLONE_NEWNET).is_ok() && network::set_up_loopback().is_ok();
     let recorded = made && line.write_all(b"\n").is_ok() && line.read_exact(&mut [0]).is_ok();
-    let kept = life.as_raw_fd() as u32;
-    for (first, last) in [(0, kept.saturating_sub(1)), (kept + 1, u32::MAX)] {
-        // SAFETY: nothing uses another descriptor from here on, and nothing that owns one is dropped: this process only waits.
-        unsafe { libc::syscall(libc::SYS_close_range, first, last, 0) };
-    }
     if recorded {
-        loop {
-            // SAFETY: plain system call; returns only after a signal that has a handler, and none has.
-            unsafe { libc::pause() };
-        }
+        sys::process::park_forever(Some(life.as_fd()));
     }
-    // SAFETY: ends the process without running what was registered by the process that it was forked from.
-    unsafe { libc::_exit(1) }
+    sys::process::exit(1)
 }
 
 /// Connects the Pods' network with the world. Without it Pods reach Services, names and each other.

@@ -13,9 +13,10 @@ use std::{
 
 use nix::{
     sys::wait::{WaitStatus, waitpid},
-    unistd::{ForkResult, Gid, Pid, Uid, User, fork, pipe2},
+    unistd::{ForkResult, Gid, Pid, Uid, User, pipe2},
 };
 
+use crate::sys;
 use crate::{Error, error::Context as _};
 
 /// As people are told.
@@ -71,8 +72,7 @@ impl Mapper {
         let step = || "start the process that maps users".into();
         let (wait, go) = pipe2(nix::fcntl::OFlag::O_CLOEXEC).context(step)?;
         let target = std::process::id().to_string();
-        // SAFETY: this process has one thread.
-        match unsafe { fork() }.context(step)? {
+        match sys::process::fork().context(step)? {
             ForkResult::Parent { child } => Ok(Mapper { outside: Some((child, go)), uid, gid }),
             ForkResult::Child => {
                 drop(go);
@@ -81,8 +81,7 @@ impl Mapper {
                 let mapped = wanted
                     && map_from_outside("newuidmap", &target, uid.as_raw(), uids)
                     && map_from_outside("newgidmap", &target, gid.as_raw(), gids);
-                // SAFETY: ends the process without running what was registered by the process that it was forked from.
-                unsafe { libc::_exit(i32::from(!mapped)) }
+                sys::process::exit(i32::from(!mapped))
             }
         }
     }

@@ -51,7 +51,7 @@ pub fn is_inside() -> bool {
 }
 
 /// Whether a container can have this user and group; the error says what it takes.
-pub fn check(uid: u32, gid: u32) -> Result<(), String> {
+pub(crate) fn check(uid: u32, gid: u32) -> Result<(), String> {
     let last = last_group();
     if uid.max(gid) <= last {
         return Ok(());

@@ -9,9 +9,10 @@ use std::{
     net::{Ipv4Addr, SocketAddrV4},
 };
 
-use nix::sys::socket::{AddressFamily, SockFlag, SockProtocol, SockType, socket};
+use netlink_packet_core::{DefaultNla, Emitable, NLA_F_NESTED, NLM_F_DUMP, NetlinkSerializable};
+use rustix::net::netlink::NETFILTER;
 
-use super::{HEADER_BYTES, NLA_F_NESTED, Netlink, Request};
+use super::socket::{Socket, find_attribute};
 use crate::{
     forwarding::{Forwarding, Protocol},
     pod_side,
@@ -31,6 +32,28 @@ const CTA_PROTO_SRC_PORT: u16 = 2;
 const CTA_PROTO_DST_PORT: u16 = 3;
 const NFGENMSG: [u8; 4] = [libc::AF_INET as u8, 0, 0, 0];
 
+/// A ctnetlink request about IPv4 flows.
+struct Request {
+    message_type: u16,
+    attributes: Vec<DefaultNla>,
+}
+
+impl NetlinkSerializable for Request {
+    fn message_type(&self) -> u16 {
+        self.message_type
+    }
+
+    fn buffer_len(&self) -> usize {
+        NFGENMSG.len() + self.attributes.as_slice().buffer_len()
+    }
+
+    fn serialize(&self, buffer: &mut [u8]) {
+        let (header, attributes) = buffer.split_at_mut(NFGENMSG.len());
+        header.copy_from_slice(&NFGENMSG);
+        self.attributes.as_slice().emit(attributes);
+    }
+}
+
 /// Deletes the translated UDP flows to endpoints that a Service has in `old` but not in `new`.
 ///
 /// # Errors
@@ -44,11 +67,11 @@ pub fn delete_stale_flows(old: &Forwarding, new: &Forwarding) -> io::Result<()> 
     if removed.is_empty() {
         return Ok(());
     }
-    let open = || socket(AddressFamily::Netlink, SockType::Raw, SockFlag::SOCK_CLOEXEC, SockProtocol::NetlinkNetFilter);
-    let mut netlink = Netlink { socket: pod_side::on(|| open().map_err(io::Error::from))?, sequence: 0 };
-    for entry in netlink.dump(Request::new(IPCTNL_MSG_CT_GET, libc::NLM_F_DUMP).bytes(&NFGENMSG))? {
+    let mut socket = pod_side::on(|| Socket::open(Some(NETFILTER)))?;
+    for entry in socket.request(Request { message_type: IPCTNL_MSG_CT_GET, attributes: Vec::new() }, NLM_F_DUMP)? {
         let Some(tuple) = find_stale_tuple(&entry, &removed) else { continue };
-        match netlink.exchange(Request::new(IPCTNL_MSG_CT_DELETE, 0).bytes(&NFGENMSG).attribute(CTA_TUPLE_ORIG | NLA_F_NESTED, tuple)) {
+        let attributes = vec![DefaultNla::new(CTA_TUPLE_ORIG | NLA_F_NESTED, tuple.to_vec())];
+        match socket.request(Request { message_type: IPCTNL_MSG_CT_DELETE, attributes }, 0) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
             _ => {}
         }
@@ -58,7 +81,7 @@ pub fn delete_stale_flows(old: &Forwarding, new: &Forwarding) -> io::Result<()> 
 
 /// Returns the original tuple of an entry that was translated to a `removed` endpoint.
 fn find_stale_tuple<'a>(entry: &'a [u8], removed: &BTreeSet<SocketAddrV4>) -> Option<&'a [u8]> {
-    let attributes = entry.get(HEADER_BYTES + NFGENMSG.len()..)?;
+    let attributes = entry.get(NFGENMSG.len()..)?;
     let original = find_attribute(attributes, CTA_TUPLE_ORIG)?;
     let destination = parse_udp_address(original, CTA_IP_V4_DST, CTA_PROTO_DST_PORT)?;
     let endpoint = parse_udp_address(find_attribute(attributes, CTA_TUPLE_REPLY)?, CTA_IP_V4_SRC, CTA_PROTO_SRC_PORT)?;
@@ -70,16 +93,4 @@ fn parse_udp_address(tuple: &[u8], address_kind: u16, port_kind: u16) -> Option<
     let address: [u8; 4] = find_attribute(find_attribute(tuple, CTA_TUPLE_IP)?, address_kind)?.try_into().ok()?;
     let port = u16::from_be_bytes(find_attribute(transport, port_kind)?.try_into().ok()?);
     (find_attribute(transport, CTA_PROTO_NUM)? == [libc::IPPROTO_UDP as u8]).then(|| SocketAddrV4::new(Ipv4Addr::from(address), port))
-}
-
-fn find_attribute(mut attributes: &[u8], kind: u16) -> Option<&[u8]> {
-    loop {
-        let header = attributes.get(..4)?;
-        let length = usize::from(u16::from_ne_bytes([header[0], header[1]]));
-        let payload = attributes.get(4..length)?;
-        if u16::from_ne_bytes([header[2], header[3]]) & !NLA_F_NESTED == kind {
-            return Some(payload);
-        }
-        attributes = attributes.get(length.next_multiple_of(4)..)?;
-    }
 }

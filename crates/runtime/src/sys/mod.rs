@@ -1,0 +1,13 @@
+//! System calls that have no safe wrapper in rustix or nix.
+//!
+//! Every function here is safe to call, except [`process::close_all_but`]. Its two callers in the
+//! shim are the only other `unsafe` code in this crate.
+
+#![allow(unsafe_code)]
+
+pub mod bpf;
+pub mod process;
+#[cfg(target_arch = "x86_64")]
+pub mod ptrace;
+pub mod reactor;
+pub mod seccomp;

@@ -1,0 +1,146 @@
+//! Process creation, termination and signals.
+//!
+//! Only single-threaded processes fork. This is checked on every call, so a child never inherits a
+//! lock that another thread holds, and may allocate.
+
+use std::{
+    fs, io,
+    os::fd::{AsRawFd, BorrowedFd, FromRawFd, OwnedFd},
+    ptr,
+};
+
+use nix::{
+    errno::Errno,
+    sched::{CloneFlags, unshare},
+    unistd::ForkResult,
+};
+
+/// libc's constant is truncated to 32 bits.
+const CLONE_INTO_CGROUP: u64 = 1 << 33;
+
+fn ensure_single_threaded() -> io::Result<()> {
+    // A no-op that fails with EINVAL if another thread shares this address space; see unshare(2).
+    let is_single_threaded = match unshare(CloneFlags::CLONE_VM) {
+        Ok(()) => true,
+        Err(Errno::EINVAL) => false,
+        // A seccomp filter may deny the call.
+        Err(_) => fs::read_dir("/proc/self/task")?.count() == 1,
+    };
+    if is_single_threaded { Ok(()) } else { Err(io::Error::other("only a single-threaded process may fork")) }
+}
+
+/// Calls fork(2). Fails if the process has other threads.
+pub fn fork() -> io::Result<ForkResult> {
+    ensure_single_threaded()?;
+    // SAFETY: there is no other thread, so the child is not limited to async-signal-safe calls.
+    Ok(unsafe { nix::unistd::fork() }?)
+}
+
+/// Runs `child` in a copy of this process, which exits with the code that `child` returns.
+///
+/// `cgroup` is an open cgroup v2 directory to start in. Returns the child's PID and a pidfd.
+///
+/// # Errors
+///
+/// Fails if the process has other threads, `flags` has anything but `CLONE_NEWNS` and
+/// `CLONE_NEWPID`, or clone3(2) fails.
+pub fn clone(flags: u64, cgroup: Option<BorrowedFd<'_>>, child: &dyn Fn() -> i32) -> io::Result<(i32, OwnedFd)> {
+    if flags & !((libc::CLONE_NEWNS | libc::CLONE_NEWPID) as u64) != 0 {
+        return Err(io::Error::other(format!("unsupported clone flags {flags:#x}")));
+    }
+    ensure_single_threaded()?;
+    let mut pidfd: libc::c_int = -1;
+    // SAFETY: the structure consists of integers.
+    let mut arguments: libc::clone_args = unsafe { std::mem::zeroed() };
+    arguments.flags = flags | libc::CLONE_PIDFD as u64;
+    arguments.pidfd = &raw mut pidfd as u64;
+    arguments.exit_signal = libc::SIGCHLD as u64;
+    if let Some(cgroup) = cgroup {
+        arguments.flags |= CLONE_INTO_CGROUP;
+        arguments.cgroup = cgroup.as_raw_fd() as u64;
+    }
+    // SAFETY: as checked above, the child shares neither memory nor descriptors, and no other
+    // thread can hold a lock. The kernel reads `arguments` and writes `pidfd`.
+    match Errno::result(unsafe { libc::syscall(libc::SYS_clone3, &raw const arguments, size_of::<libc::clone_args>()) })? {
+        0 => exit(child()),
+        // SAFETY: the kernel has just created this descriptor, so it has no other owner.
+        pid => Ok((pid as i32, unsafe { OwnedFd::from_raw_fd(pidfd) })),
+    }
+}
+
+/// Exits without running the exit handlers inherited from the parent.
+pub fn exit(code: i32) -> ! {
+    // SAFETY: _exit(2) has no preconditions.
+    unsafe { libc::_exit(code) }
+}
+
+/// Closes every descriptor but `keep`, and sleeps until the process is killed.
+///
+/// Exits instead if the process has other threads.
+pub fn park_forever(keep: Option<BorrowedFd<'_>>) -> ! {
+    if ensure_single_threaded().is_err() {
+        exit(1);
+    }
+    // SAFETY: the only thread never returns to the owners of the descriptors.
+    let _ = unsafe { close_from(0, keep) };
+    loop {
+        nix::unistd::pause();
+    }
+}
+
+/// Closes every descriptor but `keep` and the standard streams.
+///
+/// # Safety
+///
+/// The owners of the closed descriptors must neither use nor drop them afterwards.
+pub unsafe fn close_all_but(keep: BorrowedFd<'_>) -> io::Result<()> {
+    // SAFETY: guaranteed by the caller.
+    unsafe { close_from(3, Some(keep)) }
+}
+
+/// # Safety
+///
+/// See [`close_all_but`].
+unsafe fn close_from(first: u32, keep: Option<BorrowedFd<'_>>) -> io::Result<()> {
+    let keep = keep.map_or(u32::MAX, |fd| fd.as_raw_fd() as u32);
+    for range in [first..keep, first.max(keep.saturating_add(1))..u32::MAX] {
+        if !range.is_empty() {
+            // SAFETY: the call takes no pointers, and the caller has given up the descriptors.
+            Errno::result(unsafe { libc::syscall(libc::SYS_close_range, range.start, range.end - 1, 0) })?;
+        }
+    }
+    Ok(())
+}
+
+/// Calls pidfd_send_signal(2). rustix's safe API cannot express signal 0 or real-time signals.
+pub fn send_signal(pidfd: BorrowedFd<'_>, signal: i32) -> nix::Result<()> {
+    // SAFETY: the `siginfo_t` pointer may be null.
+    Errno::result(unsafe { libc::syscall(libc::SYS_pidfd_send_signal, pidfd.as_raw_fd(), signal, ptr::null::<u8>(), 0) }).map(drop)
+}
+
+/// The action taken on a signal that has no handler.
+#[derive(Clone, Copy)]
+pub enum Disposition {
+    Default,
+    Ignore,
+}
+
+/// Sets the disposition of `signal`. Has no effect on SIGKILL and SIGSTOP.
+pub fn set_disposition(signal: i32, disposition: Disposition) {
+    let handler = match disposition {
+        Disposition::Default => libc::SIG_DFL,
+        Disposition::Ignore => libc::SIG_IGN,
+    };
+    // The kernel's `struct sigaction`, without flags or mask. libc rejects signals 32 and 33.
+    let action = [handler, 0, 0, 0];
+    // SAFETY: the kernel reads at most 32 bytes from `action`, which installs no handler.
+    unsafe { libc::syscall(libc::SYS_rt_sigaction, signal, action.as_ptr(), ptr::null::<u64>(), size_of::<u64>()) };
+}
+
+/// Joins a new, empty session keyring, which hides the keys of the parent process.
+pub fn new_session_keyring() -> io::Result<()> {
+    const KEYCTL_JOIN_SESSION_KEYRING: i32 = 1;
+    // SAFETY: the name may be null.
+    Errno::result(unsafe { libc::syscall(libc::SYS_keyctl, KEYCTL_JOIN_SESSION_KEYRING, ptr::null::<libc::c_char>()) })?;
+    Ok(())
+}
