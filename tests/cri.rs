@@ -14,7 +14,7 @@ use std::fs;
 use containerd::{Containerd, boot};
 use fixture::{Kubectl, SIZE, Server, in_terminal, job, newest_kubectl, objects::object, text};
 use piecework_harness::{host_test, main};
-use piecework_runtime::linux::{directories::Directories, traces};
+use piecework_runtime::linux::state::{directories::Directories, leftovers};
 use serde_json::json;
 
 #[host_test(Root, Program("containerd"), Program("runc"), Program("/usr/lib/cni/bridge"))]
@@ -212,7 +212,7 @@ spec:
     assert_eq!(containerd.ctr(&["containers", "list", "-q"]), "", "every container is removed");
     drop(containerd);
     let directories = Directories::new(fs::canonicalize(data.join("runtime")).unwrap());
-    assert_eq!(traces::of(&directories), Vec::<String>::new());
+    assert_eq!(leftovers::of(&directories), Vec::<String>::new());
     let mounts = fs::read_to_string("/proc/self/mountinfo").unwrap();
     let left: Vec<&str> = mounts.lines().filter(|line| line.contains(directory.path().to_str().unwrap())).collect();
     assert!(left.is_empty(), "{left:#?}");

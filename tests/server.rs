@@ -14,7 +14,7 @@ use std::{
 
 use fixture::{Kubectl, PIECEWORK, Server, import_busybox, job, newest_kubectl, sharing, text};
 use piecework_harness::{host_test, main};
-use piecework_runtime::linux::checksummed;
+use piecework_runtime::linux::state::checksum;
 
 /// Runs a server that must refuse to start; returns its one line.
 fn refusal(arguments: &[&str], uid: Option<u32>) -> String {
@@ -346,9 +346,9 @@ fn reboot(server: &mut Server) {
     for entry in fs::read_dir(runtime.join("intents")).unwrap() {
         let path = entry.unwrap().path();
         let content = fs::read(&path).unwrap();
-        let Some(record) = checksummed::whole(&content).map(String::from_utf8_lossy) else { continue };
+        let Some(record) = checksum::whole(&content).map(String::from_utf8_lossy) else { continue };
         assert!(record.contains(boot.trim()));
-        fs::write(&path, checksummed::wrap(record.replace(boot.trim(), "a-boot-that-is-over").into())).unwrap();
+        fs::write(&path, checksum::wrap(record.replace(boot.trim(), "a-boot-that-is-over").into())).unwrap();
     }
 }
 

@@ -33,18 +33,18 @@
 //! ```
 
 mod attach_frames;
+pub mod bridge_netns;
 mod clock;
 pub mod cri;
 mod error;
-mod excursion;
 pub mod forwarding;
 mod kernel_release;
 pub mod linux;
 pub mod listener;
 pub mod log_rotation;
 pub mod mounts;
-pub mod pod_side;
-pub mod process_numbers;
+mod namespace_scope;
+pub mod pids;
 pub mod resolver;
 pub mod scripted;
 mod session;
@@ -55,7 +55,7 @@ mod sys;
 
 pub use error::Error;
 use forwarding::{AddressRange, Forwarding, PodNetwork, PodRoute};
-pub use linux::{privileges::check_privileges, rlimits::ParseRlimitError, rootless};
+pub use linux::{containers::rlimits::ParseRlimitError, privileges::check_privileges, rootless};
 pub use session::{Duplex, ExecSpec, Input, Output, Process, Terminal};
 pub use spec::{ContainerSpec, Mount, Propagation, Resources, Rlimit, SandboxSpec, Seccomp, Security};
 pub use status::{ContainerState, ContainerStatus, Exit, SandboxStatus, SandboxUsage};

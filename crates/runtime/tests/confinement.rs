@@ -339,7 +339,7 @@ async fn a_container_is_in_its_cgroups_and_its_shim_is_not() {
     node.sandbox("p", false).await;
     let spec = node.container("p", "c", &["sleep", "1000"]);
     node.runtime.start_container(&spec).await.unwrap();
-    let directories = piecework_runtime::linux::directories::Directories::new(node.root.join("runtime"));
+    let directories = piecework_runtime::linux::state::directories::Directories::new(node.root.join("runtime"));
     let own = directories.cgroup_container("p", &spec.id);
     let directory = directories.container("p", &spec.id).unwrap();
     let pid_of = |name: &str| {

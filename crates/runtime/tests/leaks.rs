@@ -17,7 +17,10 @@ use std::{
 use piecework_harness::host_test;
 use piecework_runtime::{
     ContainerSpec, ContainerState, Mount, Runtime, SandboxSpec,
-    linux::{LinuxRuntime, directories::Directories, records},
+    linux::{
+        LinuxRuntime,
+        state::{directories::Directories, records},
+    },
 };
 use support::{Node, container, options, sandbox, traces};
 

@@ -18,7 +18,7 @@ use piecework_harness::{host_test, main};
 use piecework_runtime::{
     Runtime,
     forwarding::{AddressRange, Delivery, Forwarding, HostPort, OnlyHere, Protocol, Virtual},
-    linux::{LinuxRuntime, directories::Directories},
+    linux::{LinuxRuntime, state::directories::Directories},
 };
 use support::{Node, options};
 use tokio::{

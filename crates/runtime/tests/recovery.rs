@@ -19,7 +19,11 @@ use nix::mount::{MsFlags, mount, umount};
 use piecework_harness::host_test;
 use piecework_runtime::{
     ContainerState, Error, Mount, Runtime,
-    linux::{LinuxRuntime, checksummed, process::ProcessIdentity, records},
+    linux::{
+        LinuxRuntime,
+        process::ProcessIdentity,
+        state::{checksum, records},
+    },
 };
 use support::{Node, container, options, sandbox};
 
@@ -334,9 +338,9 @@ async fn what_may_have_run_before_a_reboot_is_lost_and_not_run_again() {
     node.runtime.close_empty().await.unwrap();
     let of = |id: &str| text.replace(boot.trim(), "another").replace("p-second-0", id).into_bytes();
     let files = [
-        ("1", checksummed::wrap(of("p-second-0"))),
-        ("twice", checksummed::wrap(of("p-second-0"))),
-        ("torn", [&of("p-mingle-0"), &checksummed::wrap(of("p-second-0"))[of("p-second-0").len()..]].concat()),
+        ("1", checksum::wrap(of("p-second-0"))),
+        ("twice", checksum::wrap(of("p-second-0"))),
+        ("torn", [&of("p-mingle-0"), &checksum::wrap(of("p-second-0"))[of("p-second-0").len()..]].concat()),
         ("blank", vec![b' '; 4096]),
         // Of an earlier version. The second was to serve again, and its new name reached the disk before it was empty.
         ("p-older-0.json", of("p-older-0")),
@@ -472,7 +476,7 @@ async fn the_file_of_an_intent_is_blank_until_it_serves_again() {
     for (padding, stays) in [(0, true), (6000, true), (0, true), (20_000, false)] {
         node.sandbox("p", true).await;
         assert_eq!(node.run(&node.container("p", "c", &["true", &"x".repeat(padding)])).await.0.exit_code, 0);
-        assert!(checksummed::whole(&fs::read(&file).unwrap()).is_some_and(|intent| intent.len() > padding));
+        assert!(checksum::whole(&fs::read(&file).unwrap()).is_some_and(|intent| intent.len() > padding));
         node.runtime.remove_sandbox("p").await.unwrap();
         node.runtime.close_empty().await.unwrap();
         assert_eq!(fs::read_to_string(&file).ok().as_deref().map(str::trim), stays.then_some(""), "{padding}");

@@ -5,7 +5,7 @@
 use std::{fs, path::Path, process::Command};
 
 use anyhow::{Result, ensure};
-use piecework_runtime::linux::{directories::Directories, traces};
+use piecework_runtime::linux::state::{directories::Directories, leftovers};
 
 /// Directories that hold something for each Pod, below the data directory.
 const OF_PODS: &[&str] = &["runtime/live", "runtime/intents", "runtime/roots", "node/logs", "node/pods", "node/memory"];
@@ -13,7 +13,7 @@ const OF_PODS: &[&str] = &["runtime/live", "runtime/intents", "runtime/roots", "
 /// An error that names everything that is left. The server has been stopped.
 pub fn none(data: &Path) -> Result<()> {
     let directories = Directories::new(fs::canonicalize(data.join("runtime"))?);
-    let mut found = traces::of(&directories);
+    let mut found = leftovers::of(&directories);
     // Where there is no `nft`, the server has made no table.
     let tables = Command::new("nft").args(["list", "tables"]).output().map(|output| output.stdout).unwrap_or_default();
     found.extend(String::from_utf8_lossy(&tables).lines().filter(|line| line.contains(&directories.nft_table())).map(str::to_owned));

@@ -10,9 +10,11 @@ use std::{
 
 use anyhow::Result;
 use piecework_runtime::linux::{
-    directories::{CONTAINERS, Directories},
     process::ProcessIdentity,
-    records::{self, Claim},
+    state::{
+        directories::{CONTAINERS, Directories},
+        records::{self, Claim},
+    },
 };
 use rand::{Rng, rngs::StdRng};
 

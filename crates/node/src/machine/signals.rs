@@ -5,7 +5,7 @@
 use std::fs;
 use std::path::Path;
 
-use piecework_runtime::process_numbers;
+use piecework_runtime::pids;
 
 use crate::pressure::signal::{Observations, Observed, Signal};
 
@@ -14,9 +14,7 @@ pub fn observe(node: &Path, images: &Path) -> Observations {
     let mut all = Observations::new();
     let read = |path: &str| fs::read_to_string(path).unwrap_or_default();
     all.extend(memory(&read("/proc/meminfo")).map(|memory| (Signal::MemoryAvailable, memory)));
-    all.extend(
-        process_numbers::capacity().and_then(|capacity| pids(capacity, &read("/proc/loadavg"))).map(|pids| (Signal::PidsAvailable, pids)),
-    );
+    all.extend(pids::capacity().and_then(|capacity| pids(capacity, &read("/proc/loadavg"))).map(|pids| (Signal::PidsAvailable, pids)));
     let disks = [(node, Signal::NodeDiskAvailable, Signal::NodeInodesFree), (images, Signal::ImageDiskAvailable, Signal::ImageInodesFree)];
     for (path, bytes, inodes) in disks {
         let Ok(found) = nix::sys::statvfs::statvfs(path) else { continue };

@@ -14,7 +14,7 @@ use piecework_api::pod::has_ended;
 use piecework_client::backoff::{Backoff, RetryLimits};
 use piecework_client::informer::Cache;
 use piecework_runtime::forwarding::{AddressRange, Delivery, Forwarding, PodNetwork, PodRoute, Protocol, Virtual};
-use piecework_runtime::{Error, Runtime, listener, pod_side};
+use piecework_runtime::{Error, Runtime, bridge_netns, listener};
 use tokio::net::TcpListener;
 use tokio::sync::{Notify, OnceCell, SetOnce, watch};
 use tokio::task::{AbortHandle, JoinSet};
@@ -315,7 +315,7 @@ fn api_for_pods(cluster: &ClusterNetwork, pods: PodNetwork) -> Result<(SocketAdd
         IpAddr::V4(address) if !address.is_loopback() => Ok((SocketAddrV4::new(address, cluster.api.port()), None)),
         _ => {
             let failed = |error: std::io::Error| format!("listen on {}: {error}", pods.gateway);
-            let listener = pod_side::listen((pods.gateway, 0).into()).map_err(failed)?;
+            let listener = bridge_netns::listen((pods.gateway, 0).into()).map_err(failed)?;
             Ok((SocketAddrV4::new(pods.gateway, listener.local_addr().map_err(failed)?.port()), Some(listener)))
         }
     }

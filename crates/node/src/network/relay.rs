@@ -5,7 +5,7 @@
 
 use std::net::SocketAddr;
 
-use piecework_runtime::{forwarding::AddressRange, pod_side};
+use piecework_runtime::{bridge_netns, forwarding::AddressRange};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 
@@ -37,7 +37,7 @@ pub async fn run(listener: TcpListener, target: SocketAddr, pods: AddressRange) 
 }
 
 async fn pass(mut from: TcpStream, target: SocketAddr) -> std::io::Result<()> {
-    let mut to = pod_side::connect(&target.to_string()).await?;
+    let mut to = bridge_netns::connect(&target.to_string()).await?;
     from.set_nodelay(true)?;
     to.set_nodelay(true)?;
     tokio::io::copy_bidirectional(&mut from, &mut to).await.map(|_| ())

@@ -6,7 +6,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
-use piecework_runtime::{Duplex, Error, Runtime, pod_side};
+use piecework_runtime::{Duplex, Error, Runtime, bridge_netns};
 use piecework_streaming::{Incoming, Outgoing, PortConnection, PortForward};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, ReadHalf, WriteHalf};
 use tokio::sync::Semaphore;
@@ -34,7 +34,7 @@ impl Target {
         let Some(own) = own_address(address) else {
             return Err(Error::Unsupported(format!("the Pod has no address that others reach it by, only {address:?}")));
         };
-        let socket = pod_side::connect(&SocketAddr::new(own, port).to_string()).await;
+        let socket = bridge_netns::connect(&SocketAddr::new(own, port).to_string()).await;
         let socket = socket.map_err(|source| Error::Io { context: format!("connect to {address}"), source })?;
         let _ = socket.set_nodelay(true);
         Ok(Box::new(socket))

@@ -14,7 +14,7 @@ use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use super::wire;
 use piecework_fs::remove_tree;
 
-use crate::{ContainerSpec, Error, SandboxSpec, error::Context as _, linux, shim::sub_path};
+use crate::{ContainerSpec, Error, SandboxSpec, error::Context as _, linux, shim::rootfs::sub_path};
 
 /// Most bytes of a termination message (API reference, Container).
 const MESSAGE_BYTES: u64 = 4096;

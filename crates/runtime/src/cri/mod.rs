@@ -37,7 +37,14 @@ use crate::{
     SandboxUsage, clock,
     error::Context as _,
     forwarding::{AddressRange, Forwarding, PodNetwork},
-    linux::{blocking, cgroup::Layout, cgroup_tree, containers::names, dial, directories::Directories, network::Network, usage},
+    linux::{
+        blocking,
+        cgroup::{Layout, hierarchy, usage},
+        containers::names,
+        network::Network,
+        sandbox::dial,
+        state::directories::Directories,
+    },
 };
 
 /// Longest the polite signal is waited for by the runtime itself, in seconds: the node agent decides when SIGKILL is due.
@@ -86,7 +93,7 @@ impl CriRuntime {
         });
         let network = Arc::new(network.await?);
         let addresses = Mutex::new(addresses);
-        let runtime = CriRuntime { client, layout: cgroup_tree::detect()?, directories, network, addresses, root, version, states };
+        let runtime = CriRuntime { client, layout: hierarchy::detect()?, directories, network, addresses, root, version, states };
         for uid in names(&runtime.all_files())?.iter().filter(|uid| !known.iter().any(|sandbox| uid_of(sandbox) == *uid)) {
             if let Err(error) = runtime.remove_surroundings(uid).await {
                 tracing::warn!(uid, %error, "what an earlier crash left of a Pod stays until the next start");
@@ -119,7 +126,7 @@ impl CriRuntime {
     }
 
     fn files(&self, sandbox: &str) -> Result<Files, Error> {
-        Ok(Files(self.all_files().join(crate::linux::directories::checked(sandbox)?)))
+        Ok(Files(self.all_files().join(crate::linux::state::directories::checked(sandbox)?)))
     }
 
     /// What a Pod has beside its sandboxes, which are gone.
@@ -127,8 +134,8 @@ impl CriRuntime {
         self.release(uid).await;
         let (files, layout, cgroup) = (self.files(uid)?, self.layout.clone(), self.directories.cgroup_sandbox(uid));
         blocking(move || {
-            cgroup_tree::kill(&layout, &cgroup)?;
-            cgroup_tree::remove(&layout, &cgroup)?;
+            hierarchy::kill(&layout, &cgroup)?;
+            hierarchy::remove(&layout, &cgroup)?;
             cgroups::remove_empty(&cgroup);
             files.remove()
         })
@@ -220,8 +227,8 @@ impl CriRuntime {
         blocking(move || {
             // First: by it a later agent finds the rest.
             std::fs::create_dir_all(&directory).context(|| format!("make {}", directory.display()))?;
-            cgroup_tree::create_for(&layout, &made, |_| true)?;
-            cgroup_tree::limit_sandbox(&layout, &made, &resources)
+            hierarchy::create_for(&layout, &made, |_| true)?;
+            hierarchy::limit_sandbox(&layout, &made, &resources)
         })
         .await?;
         let mut config = config::sandbox(&self.root, spec, &cgroup)?;

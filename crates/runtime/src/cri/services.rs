@@ -77,7 +77,7 @@ impl CriRuntime {
                 setns(File::open(&namespace).context(step)?.as_fd(), CloneFlags::CLONE_NEWNET).context(step)?;
                 network.attach(Link::Services, address, &mut host)
             };
-            crate::excursion::one_way(inside).context(step)?
+            crate::namespace_scope::one_way(inside).context(step)?
         })
         .await
     }

@@ -3,44 +3,16 @@
 //! In: specifications from the node agent. Out: states and exits, all of which survive the agent.
 //! Never: keeps a fact only in memory; holds a lock while a container runs.
 
-mod attach;
-pub(crate) mod attendance;
 pub mod cgroup;
-mod cgroup_shared;
-pub mod cgroup_tree;
-mod cgroup_unified;
-pub mod checksummed;
 pub mod cni;
 pub(crate) mod containers;
-pub(crate) mod device_filter;
-pub(crate) mod dial;
-pub mod directories;
-mod exec;
-pub(crate) mod idle_shims;
-mod intent_files;
-mod launch;
-mod live;
-mod locks;
-mod moved;
-mod namespaces;
 pub(crate) mod network;
 pub mod privileges;
 pub mod process;
-mod propagation;
-mod pseudo_terminal;
-pub mod records;
-mod recovery;
-pub(crate) mod rlimits;
 pub mod rootless;
-pub(crate) mod roots;
 pub(crate) mod sandbox;
-pub(crate) mod shared_etc;
-mod shared_memory;
-pub(crate) mod spawner;
-mod sysctls;
-pub mod traces;
-mod trash;
-pub(crate) mod usage;
+pub(crate) mod shims;
+pub mod state;
 pub mod watch;
 
 pub use privileges::check_privileges;
@@ -54,8 +26,12 @@ use std::{
 };
 
 use self::{
-    cgroup::Layout, cgroup_shared::SharedCgroup, directories::Directories, intent_files::IntentFiles, locks::Locks, network::Network,
-    roots::Roots, sandbox::Machine, spawner::Spawner, trash::Trash,
+    cgroup::{Layout, shared::SharedCgroup},
+    containers::rootfs_pool::Roots,
+    network::Network,
+    sandbox::{Machine, trash::Trash},
+    shims::spawner::Spawner,
+    state::{directories::Directories, intent_files::IntentFiles, locks::Locks},
 };
 use crate::{
     ContainerSpec, ContainerStatus, Duplex, Error, ExecSpec, Exit, Process, Rlimit, Runtime, SandboxSpec, SandboxStatus, SandboxUsage,
@@ -98,7 +74,7 @@ struct Shared {
     /// Sandbox by container id: a shortcut, the directories are the truth.
     index: Mutex<BTreeMap<String, String>>,
     /// What shims started by this process report, by container id.
-    reports: Mutex<BTreeMap<String, launch::Reports>>,
+    reports: Mutex<BTreeMap<String, containers::launch::Reports>>,
     /// Exits for callers that still wait while their container's directory is being removed.
     waiters: Mutex<BTreeMap<String, (usize, Option<Exit>)>>,
 }
@@ -108,24 +84,24 @@ impl LinuxRuntime {
     /// `Error::Unsupported` when the machine or the privileges do not suffice.
     pub fn open(options: LinuxOptions) -> Result<Arc<Self>, Error> {
         privileges::check_privileges()?;
-        rlimits::reserve(&options.rlimits)?;
-        let layout = cgroup_tree::detect()?;
+        containers::rlimits::reserve(&options.rlimits)?;
+        let layout = cgroup::hierarchy::detect()?;
         let step = || format!("prepare {}", options.root.display());
         fs::create_dir_all(&options.root).context(step)?;
         let root = fs::canonicalize(&options.root).context(step)?;
         fs::set_permissions(&root, fs::Permissions::from_mode(0o700)).context(step)?;
         let directories = Directories::new(root);
-        moved::settle(&directories, &layout)?;
-        cgroup_tree::prepare(&layout, &directories.cgroup_root())?;
+        state::relocation::settle(&directories, &layout)?;
+        cgroup::hierarchy::prepare(&layout, &directories.cgroup_root())?;
         let intents = IntentFiles::new(directories.intents());
-        live::open(&directories, &intents)?;
+        state::tmpfs::open(&directories, &intents)?;
         base_layer(&directories.base())?;
         fs::create_dir_all(directories.mount_point()).context(step)?;
         let spawner = Spawner::new(&options, directories.root());
         // While the rest is looked at; the first container finds it ready.
         spawner.start()?;
         let roots = Arc::<Roots>::default();
-        let network = recovery::recover(&directories, &intents, &layout, &spawner, &roots)?;
+        let network = state::recovery::recover(&directories, &intents, &layout, &spawner, &roots)?;
         let shared = Shared {
             directories,
             intents,
@@ -152,7 +128,7 @@ impl LinuxRuntime {
     /// If a process cannot be killed.
     pub async fn stop_sandboxes(&self) -> Result<(), Error> {
         let shared = self.shared.clone();
-        blocking(move || cgroup_tree::kill(&shared.layout, &shared.directories.cgroup_root())).await
+        blocking(move || cgroup::hierarchy::kill(&shared.layout, &shared.directories.cgroup_root())).await
     }
 
     /// Removes the bridge, masquerading and cgroup parents if no sandbox is left. Call it when the server ends.
@@ -163,9 +139,9 @@ impl LinuxRuntime {
             shared.roots.discard_idle();
             shared.network.spares.discard_idle();
             shared.shared_cgroup.forget();
-            recovery::close_empty(shared.machine())?;
+            state::recovery::close_empty(shared.machine())?;
             shared.spawner.stop();
-            live::close_empty(&shared.directories, &shared.intents)
+            state::tmpfs::close_empty(&shared.directories, &shared.intents)
         })
         .await
     }
@@ -247,7 +223,7 @@ impl Runtime for LinuxRuntime {
     async fn written_files(&self, id: &str) -> Result<Option<PathBuf>, Error> {
         let (shared, id) = (self.shared.clone(), id.to_owned());
         blocking(move || match shared.place(&id) {
-            Ok(place) => Ok(Some(place.intent.root.join(roots::UPPER))),
+            Ok(place) => Ok(Some(place.intent.root.join(containers::rootfs_pool::UPPER))),
             Err(Error::NotFound(_)) => Ok(None),
             Err(error) => Err(error),
         })
@@ -256,22 +232,22 @@ impl Runtime for LinuxRuntime {
 
     async fn usage(&self, sandbox: &str) -> Result<Option<SandboxUsage>, Error> {
         let (shared, sandbox) = (self.shared.clone(), sandbox.to_owned());
-        blocking(move || usage::of_sandbox(&shared, &sandbox)).await
+        blocking(move || cgroup::usage::of_sandbox(&shared, &sandbox)).await
     }
 
     async fn exec(&self, id: &str, spec: &ExecSpec) -> Result<Process, Error> {
-        exec::start(self.shared.clone(), id, spec).await
+        containers::exec::start(self.shared.clone(), id, spec).await
     }
 
     async fn attach(&self, id: &str, stdin: bool) -> Result<Process, Error> {
-        attach::start(self.shared.clone(), id, stdin).await
+        containers::attach::start(self.shared.clone(), id, stdin).await
     }
 
     async fn dial(&self, sandbox: &str, port: u16) -> Result<Box<dyn Duplex>, Error> {
         let directory = self.shared.directories.sandbox(sandbox)?;
         // A thread of ours will be in it, perhaps a moment longer than the Pod.
         self.shared.network.spares.give_up(sandbox);
-        dial::connect(&directory, sandbox, port).await
+        sandbox::dial::connect(&directory, sandbox, port).await
     }
 
     async fn choose_network(

@@ -3,8 +3,8 @@
 //! In: the process's own credentials and the kernel's interfaces. Out: nothing, or one line that says what to do.
 //! Never: tries something and leaves traces.
 
-use super::cgroup_tree;
-use crate::{Error, kernel_release, shim::kernel};
+use super::cgroup::hierarchy;
+use crate::{Error, kernel_release, sys::mount};
 
 /// CAP_SYS_ADMIN and CAP_NET_ADMIN: without them neither namespaces nor interfaces can be made.
 const NEEDED: &[(u32, &str)] = &[(21, "CAP_SYS_ADMIN"), (12, "CAP_NET_ADMIN")];
@@ -30,10 +30,10 @@ pub fn check_privileges() -> Result<(), Error> {
         return unsupported(format!("Linux {major}.{minor} is too old for containers: {least_major}.{least_minor} or newer is needed"));
     }
     // Most distributions have it as a module, which nothing has loaded on a machine that never ran containers.
-    if let Err(error) = kernel::filesystem_context("overlay") {
+    if let Err(error) = mount::filesystem_context("overlay") {
         return unsupported(format!("the kernel has no overlay filesystem ({error}): run `modprobe overlay` to see why"));
     }
-    cgroup_tree::detect().map(|_| ())
+    hierarchy::detect().map(|_| ())
 }
 
 fn effective_capabilities(status: &str) -> Option<u64> {

@@ -21,23 +21,23 @@ use nix::{
 };
 
 use super::{
-    child::{Child, reap},
     control::{self, Reply},
-    init,
-    program::Program,
+    process::{
+        child::{Child, reap},
+        init,
+        program::Program,
+        user::User,
+    },
     run,
-    seccomp_listener::Listener,
-    standard_streams::Installed,
-    terminal,
-    user::User,
+    seccomp::listener::Listener,
+    stdio::{Installed, terminal},
 };
 use crate::{
     Error, ExecSpec,
     error::Context as _,
     linux::{
-        cgroup::{self, Layout},
-        cgroup_tree,
-        records::{self, Intent, Running},
+        cgroup::{self, Layout, hierarchy},
+        state::records::{self, Intent, Running},
     },
 };
 
@@ -117,7 +117,7 @@ fn start(directory: &Path, control: &UnixStream) -> Result<Started, Error> {
     prctl::set_dumpable(false).context(|| "hide the shim".into())?;
     // From now on children are born in the container's process namespace; this process stays where it is.
     setns(plan.container.as_fd(), CloneFlags::CLONE_NEWPID).context(|| "join the container's processes".into())?;
-    let cgroup = cgroup_tree::birthplace(plan.layout, |controller| plan.cgroup(controller))?;
+    let cgroup = hierarchy::birthplace(plan.layout, |controller| plan.cgroup(controller))?;
     let work = |report: BorrowedFd<'_>| inside(&plan, &streams, control, report);
     let child = Child::start(0, cgroup.as_ref().map(|file| file.as_fd()), work)?;
     // The program's ends are the program's alone.
@@ -163,7 +163,7 @@ fn inside(plan: &Plan, streams: &[OwnedFd], control: &UnixStream, report: Borrow
 
 fn enter(plan: &Plan) -> Result<(), Error> {
     init::set_oom_score(plan.intent.spec.resources.oom_score_adj)?;
-    cgroup_tree::move_self(plan.layout, |controller| plan.cgroup(controller))?;
+    hierarchy::move_self(plan.layout, |controller| plan.cgroup(controller))?;
     let namespaces = CloneFlags::CLONE_NEWNS
         | CloneFlags::CLONE_NEWIPC
         | CloneFlags::CLONE_NEWUTS

@@ -5,46 +5,22 @@
 //! Never: starts a thread (every process here forks, and what forks beside threads deadlocks); returns into the normal program; ends
 //! because nobody can read what it says (`tell`).
 //!
-//! `spawner` forks `run` (the shim), which prepares `scratch` and `trees` and clones `init`, which enters `root` and becomes `program`.
+//! `spawner` forks `run` (the shim), which prepares `scratch` and `bind_mounts` and clones `init`, which enters `root` and becomes `program`.
 
 #![deny(clippy::print_stderr, clippy::print_stdout)]
 
-mod attachment;
-mod capabilities;
-mod child;
-mod command;
 pub(crate) mod confinement;
 pub(crate) mod control;
-mod devices;
-mod empty_namespace;
 mod exec;
-mod image_volumes;
-mod init;
-pub(crate) mod inside_root;
-pub(crate) mod kernel;
-pub(crate) mod log;
 mod oom;
 mod pause;
-mod program;
-mod root;
+mod process;
+pub(crate) mod rootfs;
 mod run;
-mod scratch;
 mod seccomp;
-mod seccomp_abi;
-mod seccomp_bpf;
-mod seccomp_listener;
-mod seccomp_profile;
-mod seccomp_table;
-mod signals;
-#[cfg(target_arch = "x86_64")]
-mod socketcall;
 mod spawner;
-mod standard_streams;
-pub(crate) mod sub_path;
+pub(crate) mod stdio;
 mod supervise;
-pub(crate) mod terminal;
-mod trees;
-mod user;
 
 use std::{
     ffi::OsString,
@@ -72,8 +48,8 @@ pub fn dispatch(arguments: &[OsString]) -> Option<u8> {
         // By hand, to look at one container's start.
         (Some("container"), Some(directory), None) => Some(match run::standard_report() {
             Ok(report) => {
-                signals::ignore_only_the_usual();
-                signals::hear_of_children();
+                process::signals::ignore_only_the_usual();
+                process::signals::hear_of_children();
                 run::container(&PathBuf::from(directory), &report)
             }
             Err(_) => 1,

@@ -16,7 +16,7 @@ use nix::{
     sys::eventfd::{EfdFlags, EventFd},
 };
 
-use crate::linux::{cgroup::Layout, cgroup_tree};
+use crate::linux::cgroup::{Layout, hierarchy};
 
 /// Milliseconds between two reads of the OOM kill counter after a notification.
 const OOM_RECHECK_MS: u16 = 2;
@@ -79,7 +79,7 @@ impl OomGroup {
 
     /// Whether the kernel or the shim has killed a process of the container for lack of memory.
     pub fn is_out_of_memory(&self) -> bool {
-        self.killed || cgroup_tree::oom_kills(self.layout, &self.cgroup) > 0
+        self.killed || hierarchy::oom_kills(self.layout, &self.cgroup) > 0
     }
 
     fn caused_event(&mut self) -> bool {

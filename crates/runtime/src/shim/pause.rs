@@ -15,13 +15,16 @@ use nix::{
     unistd::{Gid, Uid},
 };
 
-use super::{capabilities, child::Child, empty_namespace, run};
-use crate::sys;
-use crate::sys::process::Disposition;
+use super::{
+    process::{capabilities, child::Child},
+    rootfs::empty_namespace,
+    run,
+};
 use crate::{
     Error,
     error::Context as _,
-    linux::{cgroup_tree, process::ProcessIdentity, records},
+    linux::{cgroup::hierarchy, process::ProcessIdentity, state::records},
+    sys::{self, process::Disposition},
 };
 
 /// Nobody, as the images of other pause processes have it.
@@ -43,13 +46,13 @@ pub fn start(directory: &Path, cgroup: &str, mut report: File) -> u8 {
 
 fn make(directory: &Path, cgroup: &str) -> Result<(), Error> {
     let layout = run::layout()?;
-    cgroup_tree::create(layout, cgroup)?;
+    hierarchy::create(layout, cgroup)?;
     // By the others it is neither limited nor found.
     let own = |controller: &str| (!layout.is_shared(controller)).then_some(cgroup);
-    let home = cgroup_tree::birthplace(layout, own)?;
+    let home = hierarchy::birthplace(layout, own)?;
     let flags = (libc::CLONE_NEWPID | libc::CLONE_NEWNS) as u64;
     let hold = |_: BorrowedFd<'_>| {
-        if let Err(text) = cgroup_tree::move_self(layout, own).map_err(|error| error.to_string()).and_then(|()| give_everything_up()) {
+        if let Err(text) = hierarchy::move_self(layout, own).map_err(|error| error.to_string()).and_then(|()| give_everything_up()) {
             return text;
         }
         // Only now, with nothing any more that could be taken from it, does it count as started.

@@ -14,31 +14,29 @@ use std::{
 use jiff::{SignedDuration, Timestamp};
 
 use super::{
-    attachment::Attachment,
-    child::Child,
     confinement,
-    devices::Devices,
-    image_volumes::ImageVolume,
-    init::{self, Init},
-    kernel,
-    log::LogFile,
     oom::OomGroup,
-    program::Program,
-    root::Root,
-    scratch::Scratch,
-    standard_streams, supervise, terminal, trees,
+    process::{
+        child::Child,
+        init::{self, Init},
+        program::Program,
+    },
+    rootfs::{Root, bind_mounts, devices::Devices, image_volumes::ImageVolume, scratch::Scratch},
+    stdio::{self, attach::Attachment, log::LogFile, terminal},
+    supervise,
 };
 use crate::{
     ContainerSpec, Error, Exit, clock,
     error::Context as _,
     linux::{
-        attendance::Attendance,
-        cgroup::Layout,
-        cgroup_tree, idle_shims,
+        cgroup::{Layout, hierarchy},
+        containers::rootfs_pool,
         process::ProcessIdentity,
-        records::{self, Claim, Intent, Running},
-        rootless, roots,
+        rootless,
+        shims::{liveness::Attendance, pool},
+        state::records::{self, Claim, Intent, Running},
     },
+    sys::mount,
 };
 
 /// Where a shim writes what nobody else reports.
@@ -53,12 +51,12 @@ pub fn containers(mut directory: PathBuf, report: &File) -> u8 {
     for served in 1.. {
         let Some(Attended { attendance, may_serve_again }) = attend(&directory, report) else { return 1 };
         let mut offer = report;
-        if !may_serve_again || served == CONTAINERS_PER_SHIM || offer.write_all(&[idle_shims::FREE]).is_err() {
+        if !may_serve_again || served == CONTAINERS_PER_SHIM || offer.write_all(&[pool::FREE]).is_err() {
             attendance.keep_to_the_end();
             break;
         }
         drop(attendance);
-        let Some(next) = idle_shims::next_container(report) else { break };
+        let Some(next) = pool::next_container(report) else { break };
         directory = next;
     }
     0
@@ -95,7 +93,7 @@ fn complain(directory: &Path, error: &dyn std::fmt::Display) {
 pub fn layout() -> Result<&'static Layout, Error> {
     static LAYOUT: OnceLock<Layout> = OnceLock::new();
     if LAYOUT.get().is_none() {
-        let _ = LAYOUT.set(cgroup_tree::detect()?);
+        let _ = LAYOUT.set(hierarchy::detect()?);
     }
     LAYOUT.get().ok_or_else(|| Error::Failed("the cgroup layout is not known".into()))
 }
@@ -136,7 +134,7 @@ fn claim_and_run(directory: &Path, report: &File) -> Result<Attended, Error> {
             Exit {
                 exit_code: ending.exit_code,
                 signal: ending.signal,
-                oom_killed: ending.oom_killed || cgroup_tree::oom_kills(layout, &intent.cgroup) > 0,
+                oom_killed: ending.oom_killed || hierarchy::oom_kills(layout, &intent.cgroup) > 0,
                 start_error: None,
                 lost: false,
                 started_at: Some(started.started_at),
@@ -153,13 +151,12 @@ fn claim_and_run(directory: &Path, report: &File) -> Result<Attended, Error> {
     if let Some(attachment) = attachment {
         attachment.linger();
     }
-    if let Err(error) =
-        cgroup_tree::discard_for(layout, &intent.cgroup, |controller| intent.cgroup_for(layout, controller) == intent.cgroup)
+    if let Err(error) = hierarchy::discard_for(layout, &intent.cgroup, |controller| intent.cgroup_for(layout, controller) == intent.cgroup)
     {
         complain(directory, &error);
     }
-    if !roots::may_serve_again(&intent.root) {
-        roots::discard(&intent.root);
+    if !rootfs_pool::may_serve_again(&intent.root) {
+        rootfs_pool::discard(&intent.root);
     }
     // As a precaution, a shim is reused only after an ordinary exit.
     let may_serve_again = intent.has_own_processes() && exit.start_error.is_none() && exit.signal.is_none();
@@ -168,14 +165,14 @@ fn claim_and_run(directory: &Path, report: &File) -> Result<Attended, Error> {
 
 /// Tells the waiting agent that the records on disk have news. An agent that is gone reads them later.
 fn notify(mut report: &File) {
-    let _ = report.write_all(&[idle_shims::NEWS]);
+    let _ = report.write_all(&[pool::NEWS]);
 }
 
 /// With a process namespace of its own all processes of the container have ended with its first one; without, they end now, so that
 /// everything that will ever be written is in the pipes.
 fn end_companions(intent: &Intent, layout: &Layout) {
     if !intent.has_own_processes()
-        && let Err(error) = cgroup_tree::kill(layout, &intent.cgroup)
+        && let Err(error) = hierarchy::kill(layout, &intent.cgroup)
     {
         super::tell(format_args!("shim: {error}"));
     }
@@ -194,48 +191,48 @@ fn start(directory: &Path, intent: &Intent, layout: &'static Layout) -> Result<S
     let (spec, sandbox) = (&intent.spec, &intent.sandbox.spec);
     let privileged = spec.security.privileged;
     let restricts_devices = if intent.shared_cgroup.is_some() {
-        cgroup_tree::create(layout, &intent.cgroup)?;
+        hierarchy::create(layout, &intent.cgroup)?;
         layout.restricts_devices()
     } else {
-        cgroup_tree::create_for(layout, &intent.cgroup, |_| true)?;
-        cgroup_tree::end_quietly(layout, &intent.cgroup);
+        hierarchy::create_for(layout, &intent.cgroup, |_| true)?;
+        hierarchy::end_quietly(layout, &intent.cgroup);
         if privileged {
-            cgroup_tree::enable_optional_controllers(layout, &intent.cgroup);
+            hierarchy::enable_optional_controllers(layout, &intent.cgroup);
         }
-        !privileged && cgroup_tree::restrict_devices(layout, &intent.cgroup)?
+        !privileged && hierarchy::restrict_devices(layout, &intent.cgroup)?
     };
     let program = program(spec, &sandbox.hostname, restricts_devices)?;
     // Before anybody is inside: nothing can hit the shim.
-    cgroup_tree::limit(layout, &intent.cgroup, &spec.resources, true)?;
+    hierarchy::limit(layout, &intent.cgroup, &spec.resources, true)?;
     let oom = OomGroup::watch(layout, &intent.cgroup);
-    let prepared = intent.root.join(roots::MOUNTED);
-    let prepared = match kernel::private_tree(&prepared) {
+    let prepared = intent.root.join(rootfs_pool::MOUNTED);
+    let prepared = match mount::private_tree(&prepared) {
         Ok(tree) => Some(tree),
         Err(error) if error.kind() == io::ErrorKind::NotFound => None,
         Err(error) => return Err(error).context(|| format!("open {}", prepared.display())),
     };
     if prepared.is_none() {
-        roots::make_own(&intent.root)?;
+        rootfs_pool::make_own(&intent.root)?;
     }
-    let (upper, work) = (intent.root.join(roots::UPPER), intent.root.join(roots::WORK));
+    let (upper, work) = (intent.root.join(rootfs_pool::UPPER), intent.root.join(rootfs_pool::WORK));
     let own = prepared.is_none().then_some([upper.as_path(), work.as_path()]);
-    let (etc, private_etc) = trees::etc_files(intent)?;
+    let (etc, private_etc) = bind_mounts::etc_files(intent)?;
     let root = Root {
         prepared,
         scratch: Scratch::make(intent, &private_etc, own)?,
-        volumes: trees::volumes(&spec.mounts)?,
+        volumes: bind_mounts::volumes(&spec.mounts)?,
         image_volumes: ImageVolume::create_all(intent)?,
         etc,
-        cgroups: trees::cgroups(intent, layout)?,
+        cgroups: bind_mounts::cgroups(intent, layout)?,
         devices: Devices::find(privileged).context(|| "find the nodes of /dev".into())?,
         shared: shared(intent)?,
     };
     let log = LogFile::open(&spec.log_path).context(|| format!("open log {}", spec.log_path.display()))?;
     let attachment = Attachment::open(directory)?;
-    let (near, far) = standard_streams::pair(spec)?;
+    let (near, far) = stdio::pair(spec)?;
     let user_record = File::create(directory.join(records::USER)).context(|| "create user.json".into())?;
     let init = Init { intent, layout, root, program, namespaces: init::open_namespaces(intent)?, streams: far, user_record };
-    let cgroup = cgroup_tree::birthplace(layout, |controller| Some(intent.cgroup_for(layout, controller)))?;
+    let cgroup = hierarchy::birthplace(layout, |controller| Some(intent.cgroup_for(layout, controller)))?;
     let flags = init::clone_flags(intent, &init.root)?;
     // Where it shares its processes, others see the child before it has given up its rights: they must not trace it. The exec ends this.
     nix::sys::prctl::set_dumpable(false).context(|| "hide the shim".into())?;
@@ -256,13 +253,13 @@ fn shared(intent: &Intent) -> Result<Vec<(&'static str, OwnedFd)>, Error> {
     let (target, ..) = confinement::SHARED_MEMORY;
     let memory = if sandbox.host_ipc { Some(Path::new(target)) } else { intent.shared_memory.as_deref() };
     if let Some(memory) = memory {
-        shared.push((target, kernel::private_tree(memory).context(|| format!("share {target}"))?));
+        shared.push((target, mount::private_tree(memory).context(|| format!("share {target}"))?));
     }
     // Without root a new one shows only a network of one's own.
     if rootless::is_inside() && !sandbox.own_network {
         let step = || "share /sys".into();
-        let tree = kernel::open_tree(None, Path::new("/sys"), true).context(step)?;
-        kernel::set_attributes(kernel::Mounted::Tree(tree.as_fd()), libc::MOUNT_ATTR_RDONLY, libc::MS_PRIVATE, true).context(step)?;
+        let tree = mount::open_tree(None, Path::new("/sys"), true).context(step)?;
+        mount::set_attributes(mount::Mounted::Tree(tree.as_fd()), libc::MOUNT_ATTR_RDONLY, libc::MS_PRIVATE, true).context(step)?;
         shared.push(("/sys", tree));
     }
     Ok(shared)

@@ -24,21 +24,19 @@ use std::{
 
 use nix::unistd::ForkResult;
 
-use super::{
-    empty_namespace::EmptyNamespace,
-    exec,
-    kernel::{self, Mounted},
-    pause, run, seccomp, signals,
+use super::{control, exec, pause, process::signals, rootfs::empty_namespace::EmptyNamespace, run, seccomp};
+use crate::{
+    linux::{
+        cgroup::{Layout, device_filter},
+        process::ProcessIdentity,
+        rootless,
+        shims::spawner::{CONTAINER, EXEC, MAX_REQUEST_BYTES, PAUSE},
+    },
+    sys::{
+        self,
+        mount::{self, Mounted},
+    },
 };
-use crate::linux::{
-    cgroup::Layout,
-    device_filter,
-    process::ProcessIdentity,
-    rootless,
-    spawner::{CONTAINER, EXEC, MAX_REQUEST_BYTES, PAUSE},
-};
-use crate::shim::control;
-use crate::sys;
 
 /// Shims are killed after everything else when the machine runs out of memory; their containers are not.
 const SHIM_OOM_SCORE: &str = "-998";
@@ -95,8 +93,8 @@ fn prepare(option: Option<&OsStr>) -> io::Result<OwnedFd> {
 /// reach as `/proc/self/exe` must not be a file of the machine that root could write to. Returns only if that fails.
 fn seal() -> io::Error {
     let sealed = || {
-        let copy = kernel::open_tree(None, Path::new("/proc/self/exe"), false)?;
-        kernel::set_attributes(Mounted::Tree(copy.as_fd()), libc::MOUNT_ATTR_RDONLY, 0, false)?;
+        let copy = mount::open_tree(None, Path::new("/proc/self/exe"), false)?;
+        mount::set_attributes(Mounted::Tree(copy.as_fd()), libc::MOUNT_ATTR_RDONLY, 0, false)?;
         io::Result::Ok(copy)
     };
     let copy = match sealed() {

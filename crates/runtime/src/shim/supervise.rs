@@ -18,12 +18,14 @@ use nix::{
 };
 
 use super::{
-    attachment::{self, Attachment, Source},
-    child::{Child, reap},
-    log::{LogFile, Stream},
     oom::OomGroup,
-    seccomp_listener::Listener,
-    standard_streams::Connected,
+    process::child::{Child, reap},
+    seccomp::listener::Listener,
+    stdio::{
+        Connected,
+        attach::{self, Attachment, Source},
+        log::{LogFile, Stream},
+    },
 };
 use crate::{Error, attach_frames::Kind, clock, error::Context as _, linux::process};
 
@@ -120,7 +122,7 @@ pub fn until_exit(
         {
             lasts()?;
         }
-        let ready = wait(&container, left.map(|left| attachment::milliseconds(left.unsigned_abs())))?;
+        let ready = wait(&container, left.map(|left| attach::milliseconds(left.unsigned_abs())))?;
         if container.oom.as_mut().is_some_and(|oom| oom.should_kill(ready.oom, ready.timed_out)) {
             // All other processes end with the first one.
             let _ = process::send_signal(container.child.handle.as_fd(), libc::SIGKILL);

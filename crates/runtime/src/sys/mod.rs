@@ -6,6 +6,7 @@
 #![allow(unsafe_code)]
 
 pub mod bpf;
+pub mod mount;
 pub mod process;
 #[cfg(target_arch = "x86_64")]
 pub mod ptrace;

@@ -15,10 +15,10 @@ use std::{
 use piecework_runtime::{
     ContainerSpec, ContainerState, ContainerStatus, Exit, Runtime, SandboxSpec,
     linux::{
-        LinuxOptions, LinuxRuntime, checksummed,
+        LinuxOptions, LinuxRuntime,
         cni::Places,
         process::{pidfd_open, wait_ended},
-        records::Intent,
+        state::{checksum, records::Intent},
     },
 };
 
@@ -115,7 +115,7 @@ impl Node {
     /// What the disk says may have run: the container's id and the intent's text, sorted.
     pub fn intents(&self) -> Vec<(String, String)> {
         let contents = fs::read_dir(self.root.join("runtime/intents")).unwrap().map(|file| fs::read(file.unwrap().path()).unwrap());
-        let texts = contents.filter_map(|content| Some(String::from_utf8(checksummed::whole(&content)?.to_vec()).unwrap()));
+        let texts = contents.filter_map(|content| Some(String::from_utf8(checksum::whole(&content)?.to_vec()).unwrap()));
         let mut intents = Vec::from_iter(texts.map(|text| (serde_json::from_str::<Intent>(&text).unwrap().spec.id, text)));
         intents.sort();
         intents
@@ -160,7 +160,7 @@ impl Drop for Node {
 /// What a runtime root has left on the machine: mounts, cgroups, interfaces, processes. The spawners of runtimes that are still open in
 /// this process are its children, and end with it, as do their idle shims.
 pub fn traces(root: &Path) -> Vec<String> {
-    let directories = piecework_runtime::linux::directories::Directories::new(root.join("runtime"));
+    let directories = piecework_runtime::linux::state::directories::Directories::new(root.join("runtime"));
     let parent = |process: &str| {
         let stat = fs::read_to_string(format!("/proc/{process}/stat")).ok()?;
         stat.rsplit(") ").next()?.split(' ').nth(1).map(str::to_owned)
@@ -177,7 +177,10 @@ pub fn traces(root: &Path) -> Vec<String> {
             Err(error) => error.raw_os_error() == Some(libc::ESRCH),
         })
     };
-    piecework_runtime::linux::traces::of(&directories).into_iter().filter(|trace| !of_open_runtime(trace) && !ends(trace)).collect()
+    piecework_runtime::linux::state::leftovers::of(&directories)
+        .into_iter()
+        .filter(|trace| !of_open_runtime(trace) && !ends(trace))
+        .collect()
 }
 
 pub fn sandbox(id: &str, own_network: bool) -> SandboxSpec {

@@ -8,8 +8,8 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr, SocketAddrV4};
 use std::sync::Arc;
 
 use hickory_proto::op::{Message, ResponseCode};
+use piecework_runtime::bridge_netns;
 use piecework_runtime::forwarding::{Protocol, Virtual};
-use piecework_runtime::pod_side;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
 use tokio::sync::watch;
@@ -41,7 +41,7 @@ pub struct Bound {
 pub async fn bind(address: Ipv4Addr) -> io::Result<Bound> {
     let at = async |port| {
         let place = SocketAddr::from((address, port));
-        Ok(Bound { udp: pod_side::receive(place).await?, tcp: pod_side::listen(place)? })
+        Ok(Bound { udp: bridge_netns::receive(place).await?, tcp: bridge_netns::listen(place)? })
     };
     match at(PORT).await {
         Err(_) => at(0).await,

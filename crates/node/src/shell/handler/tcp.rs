@@ -4,7 +4,7 @@
 
 use std::io;
 
-use piecework_runtime::pod_side;
+use piecework_runtime::bridge_netns;
 use tokio::net::TcpStream;
 
 use super::{Answered, Failure, authority};
@@ -12,7 +12,7 @@ use super::{Answered, Failure, authority};
 /// Connects.
 pub async fn connect(host: &str, port: u16) -> Result<TcpStream, Failure> {
     let authority = authority(host, port);
-    pod_side::connect(&authority).await.map_err(|error| {
+    bridge_netns::connect(&authority).await.map_err(|error| {
         let text = format!("dial tcp {authority}: {}", reason(&error));
         // What the agent has run out of says nothing of the container.
         let own = matches!(error.raw_os_error(), Some(libc::EMFILE | libc::ENFILE | libc::ENOMEM | libc::ENOBUFS));

@@ -20,7 +20,10 @@ use self::{
     configuration::Configuration,
     plugin::{Command, Invocation},
 };
-use super::{containers::names, directories::Directories, records};
+use super::{
+    containers::names,
+    state::{directories::Directories, records},
+};
 use crate::{Error, SandboxSpec, error::Context as _};
 
 /// Where an administrator has put configurations and plugins.

@@ -6,7 +6,7 @@
 use std::fs;
 
 use super::{BRIDGE_FILTERED, Network, Subnet, enable_forwarding, ignore_routers, link, netlink::Netlink, nft, pair_names, rules};
-use crate::{Error, error::Context as _, forwarding::Forwarding, pod_side};
+use crate::{Error, bridge_netns, error::Context as _, forwarding::Forwarding};
 
 impl Network {
     /// Out: its number. What is there of it stays.
@@ -18,7 +18,7 @@ impl Network {
         netlink.add_bridge(&name, self.directories.bridge_address()).context(step)?;
         let index = netlink.index(&name).context(step)?.ok_or_else(|| Error::Failed(format!("bridge {name} vanished")))?;
         netlink.add_address(index, subnet.gateway(), subnet.prefix).context(step)?;
-        pod_side::on(|| {
+        bridge_netns::on(|| {
             ignore_routers(&name);
             Ok(())
         })
@@ -34,12 +34,12 @@ impl Network {
             result => result?,
         }
         enable_forwarding()?;
-        if pod_side::is_apart() {
+        if bridge_netns::is_apart() {
             // Nobody else's packets pass there; without the module there is no such file.
-            let _ = pod_side::on(|| fs::write(BRIDGE_FILTERED, "0"));
+            let _ = bridge_netns::on(|| fs::write(BRIDGE_FILTERED, "0"));
         }
         if let Some(network) = subnet.pod_network() {
-            pod_side::has(network.range);
+            bridge_netns::has(network.range);
         }
         Ok(index)
     }

@@ -7,7 +7,7 @@
 use std::{collections::BTreeSet, io, os::unix::process::CommandExt, process::Command};
 
 use super::nft::search_path;
-use crate::{forwarding::AddressRange, pod_side};
+use crate::{bridge_netns, forwarding::AddressRange};
 
 /// Accepts traffic from the bridge, and traffic to it that is a reply, was sent to a published
 /// port, or comes from the Pods of other nodes. Failures are logged.
@@ -25,7 +25,7 @@ pub fn remove(bridge: &str) {
 
 fn sync(bridge: &str, matches: &[String]) {
     // A rootless bridge is in a network namespace of its own.
-    if pod_side::is_apart() {
+    if bridge_netns::is_apart() {
         return;
     }
     // Without a working iptables, Docker has not set a policy either.

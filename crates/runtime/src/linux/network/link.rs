@@ -19,9 +19,9 @@ use tokio::time::Instant;
 use super::{
     BRIDGE_FILTERED, LOOPBACK_INDEX, Network, ignore_routers,
     netlink::{HardwareAddress, Netlink},
-    spares::{self, Spare},
+    netns_pool::{self, Spare},
 };
-use crate::{Error, error::Context as _, forwarding::AddressRange, pod_side};
+use crate::{Error, bridge_netns, error::Context as _, forwarding::AddressRange};
 
 /// Prefix length of a network of one address.
 const HOST_PREFIX: u8 = 32;
@@ -166,17 +166,17 @@ impl Network {
 
     /// Keeps the network namespace of a Pod that has ended for another one, if nobody has used it. Before its address is free. Blocks.
     pub fn move_out(&self, spare: Spare, address: Ipv4Addr) {
-        let untouched = pod_side::within(&spare.namespace, || {
+        let untouched = bridge_netns::within(&spare.namespace, || {
             let mut netlink = Netlink::open_here()?;
             let read = |name: &str| fs::read_to_string(format!("/proc/thread-self/net/{name}"));
             // The kernel may still be sending what the Pod wrote last.
-            if !spares::is_silent(&read("dev")?) {
+            if !netns_pool::is_silent(&read("dev")?) {
                 return Ok(false);
             }
             let inner = own_interface(&mut netlink)?;
             // From now on nobody gets an answer from it, so that what it has sent stays as it is.
             netlink.delete_address(inner, address, HOST_PREFIX)?;
-            Ok(spares::is_untouched(&read("dev")?, &read("protocols")?))
+            Ok(netns_pool::is_untouched(&read("dev")?, &read("protocols")?))
         });
         let untouched = untouched.inspect_err(|error| tracing::debug!(%address, %error, "a network namespace does not serve again"));
         if untouched.unwrap_or(false) {
@@ -218,7 +218,7 @@ fn own_interface(netlink: &mut Netlink) -> io::Result<u32> {
 /// While packets within bridges pass the packet filter, the bridge itself translates addresses, and has to send a Pod's packets back to
 /// where they came from when the Pod meets itself behind a Service.
 pub(super) fn send_back(outer: &str, host_netlink: &mut Netlink) -> io::Result<()> {
-    if !pod_side::is_apart() && fs::read(BRIDGE_FILTERED).is_ok_and(|value| value.starts_with(b"1")) {
+    if !bridge_netns::is_apart() && fs::read(BRIDGE_FILTERED).is_ok_and(|value| value.starts_with(b"1")) {
         host_netlink.enable_hairpin(outer)?;
     }
     Ok(())

@@ -9,9 +9,9 @@ mod bridge;
 mod docker_firewall;
 mod link;
 mod netlink;
+mod netns_pool;
 mod nft;
 mod rules;
-mod spares;
 mod subnet;
 
 use std::{
@@ -24,16 +24,15 @@ use std::{
 use self::netlink::Netlink;
 pub use self::{
     link::{HostNetlink, Link},
+    netns_pool::{Spare, Spares},
     nft::search_path,
-    spares::{Spare, Spares},
     subnet::Subnet,
 };
-use super::{directories::Directories, records};
+use super::state::{directories::Directories, records};
 use crate::{
-    Error,
+    Error, bridge_netns,
     error::Context as _,
     forwarding::{AddressRange, Forwarding, LONGEST_POD_PREFIX, PodNetwork, PodRoute},
-    pod_side,
 };
 
 /// Where the chosen network is kept, so that a restart does not move running Pods.
@@ -251,7 +250,7 @@ impl Network {
             let state = self.state();
             (state.subnet, state.bridge)
         };
-        if bridge.is_some() && pod_side::on(|| fs::read_to_string(FORWARDS)).is_ok_and(|setting| setting.trim() == "0") {
+        if bridge.is_some() && bridge_netns::on(|| fs::read_to_string(FORWARDS)).is_ok_and(|setting| setting.trim() == "0") {
             tracing::warn!("net.ipv4.ip_forward was switched off, as by a file in /etc/sysctl.d; Pods need it, so it is switched on again");
             enable_forwarding()?;
         }
@@ -330,15 +329,15 @@ impl Network {
 
 /// Both the bridge and the interfaces that lead out must forward. Left on: other services may rely on it by now.
 fn enable_forwarding() -> Result<(), Error> {
-    pod_side::on(|| fs::write(FORWARDS, "1")).context(|| "enable forwarding".into())
+    bridge_netns::on(|| fs::write(FORWARDS, "1")).context(|| "enable forwarding".into())
 }
 
 /// The machine's, and those of the network namespace that the bridge is in, if that is another one.
 fn routes() -> Result<String, Error> {
     let read = |path: &str| fs::read_to_string(path);
     let mut routes = read("/proc/net/route").context(|| "read the host's routes".into())?;
-    if pod_side::is_apart() {
-        routes += &pod_side::on(|| read("/proc/thread-self/net/route")).context(|| "read the Pods' routes".into())?;
+    if bridge_netns::is_apart() {
+        routes += &bridge_netns::on(|| read("/proc/thread-self/net/route")).context(|| "read the Pods' routes".into())?;
     }
     Ok(routes)
 }
@@ -373,7 +372,7 @@ fn delete_interfaces(directories: &Directories, keep: &BTreeSet<String>) -> Resu
 /// This root's host-side interfaces.
 fn pair_names(directories: &Directories) -> Result<Vec<String>, Error> {
     // As this thread sees it: what is below /sys shows the namespace that it was mounted in.
-    let interfaces = pod_side::on(|| fs::read_to_string("/proc/thread-self/net/dev")).context(|| "list interfaces".into())?;
+    let interfaces = bridge_netns::on(|| fs::read_to_string("/proc/thread-self/net/dev")).context(|| "list interfaces".into())?;
     let names = interfaces.lines().filter_map(|line| line.split_once(':')).map(|(name, _)| name.trim());
     Ok(names.filter(|name| directories.is_veth(name)).map(str::to_owned).collect())
 }

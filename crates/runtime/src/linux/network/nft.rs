@@ -9,7 +9,7 @@ use std::{
     process::{Command, Stdio},
 };
 
-use crate::{Error, pod_side};
+use crate::{Error, bridge_netns};
 
 /// Found through `PATH`, or where only administrators look.
 const PROGRAM: &str = "nft";
@@ -47,7 +47,7 @@ fn nft(program: &str, script: &str) -> Result<(), Error> {
     // A Ctrl-C is for this program, which may just be taking its network down.
     command.process_group(0);
     let start = || command.spawn();
-    let child = pod_side::on(start);
+    let child = bridge_netns::on(start);
     let mut child = match child {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
             return Err(Error::Unsupported(

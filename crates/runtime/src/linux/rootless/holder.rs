@@ -20,12 +20,11 @@ use nix::{
     unistd::{ForkResult, pipe2},
 };
 
-use crate::sys;
-use crate::sys::process::Disposition;
 use crate::{
     Error,
     error::Context as _,
     linux::{network, process::ProcessIdentity},
+    sys::{self, process::Disposition},
 };
 
 /// The program that connects a network namespace with the world through ordinary sockets.

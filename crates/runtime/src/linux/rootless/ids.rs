@@ -16,8 +16,7 @@ use nix::{
     unistd::{ForkResult, Gid, Pid, Uid, User, pipe2},
 };
 
-use crate::sys;
-use crate::{Error, error::Context as _};
+use crate::{Error, error::Context as _, sys};
 
 /// As people are told.
 pub const HOW_TO_HAVE_MORE: &str = "install the package `uidmap`, and give yourself ids in /etc/subuid and /etc/subgid";

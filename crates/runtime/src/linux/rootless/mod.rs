@@ -30,7 +30,7 @@ use nix::{
 };
 
 use super::process::{self, ProcessIdentity};
-use crate::{Error, error::Context as _, mounts, pod_side};
+use crate::{Error, bridge_netns, error::Context as _, mounts};
 
 /// In the data directory: who holds the namespaces. Locked by all who are in them.
 const RECORD: &str = "namespaces.json";
@@ -116,7 +116,7 @@ pub fn enter(directory: &Path) -> Result<Stay, Error> {
             None if alone => {
                 let holder;
                 (holder, way_out) = make(|started| write(&mut record, started).context(step))?;
-                pod_side::is_behind(namespace(&holder, "net")?);
+                bridge_netns::is_behind(namespace(&holder, "net")?);
             }
             None => continue,
         }
@@ -198,7 +198,7 @@ fn join(holder: &ProcessIdentity) -> Result<(), Error> {
     if let Ok(here) = here {
         std::env::set_current_dir(&here).context(|| format!("go back to {}", here.display()))?;
     }
-    pod_side::is_behind(pods);
+    bridge_netns::is_behind(pods);
     Ok(())
 }
 

@@ -1,0 +1,80 @@
+//! Our end of a terminal that a program in a container has.
+//!
+//! In: a descriptor of the terminal multiplexer. Out: an asynchronous stream of both directions, and its size.
+//! Never: keeps the terminal alive: when the last clone is dropped, the program's session is hung up.
+
+use std::{
+    io,
+    os::fd::{AsFd, AsRawFd, OwnedFd},
+    pin::Pin,
+    sync::Arc,
+    task::{Context, Poll, ready},
+};
+
+use nix::fcntl::{FcntlArg, OFlag, fcntl};
+use tokio::io::{AsyncRead, AsyncWrite, Interest, ReadBuf};
+
+use crate::{Error, Terminal, error::Context as _, shim::stdio::terminal, sys::reactor::RegisteredFd};
+
+/// Clones are the same terminal.
+#[derive(Debug, Clone)]
+pub struct PseudoTerminal(Arc<RegisteredFd>);
+
+impl PseudoTerminal {
+    pub fn new(fd: OwnedFd) -> io::Result<Self> {
+        fcntl(fd.as_raw_fd(), FcntlArg::F_SETFL(OFlag::O_NONBLOCK))?;
+        Ok(PseudoTerminal(Arc::new(RegisteredFd::new(fd, Interest::READABLE | Interest::WRITABLE)?)))
+    }
+}
+
+impl Terminal for PseudoTerminal {
+    fn resize(&self, columns: u16, rows: u16) -> Result<(), Error> {
+        terminal::resize(self.0.as_fd(), columns, rows).context(|| "resize a terminal".into())
+    }
+}
+
+impl AsyncRead for PseudoTerminal {
+    fn poll_read(self: Pin<&mut Self>, context: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        loop {
+            let mut guard = ready!(self.0.poll_read_ready(context))?;
+            let read = guard.try_io(|fd| {
+                let room = buffer.initialize_unfilled();
+                nix::unistd::read(fd.as_raw_fd(), room).map_err(io::Error::from)
+            });
+            match read {
+                Ok(Ok(count)) => {
+                    buffer.advance(count);
+                    return Poll::Ready(Ok(()));
+                }
+                // The last program that had it open has ended.
+                Ok(Err(error)) if error.raw_os_error() == Some(libc::EIO) => return Poll::Ready(Ok(())),
+                Ok(Err(error)) if error.kind() == io::ErrorKind::Interrupted => {}
+                Ok(Err(error)) => return Poll::Ready(Err(error)),
+                Err(_not_ready) => {}
+            }
+        }
+    }
+}
+
+impl AsyncWrite for PseudoTerminal {
+    fn poll_write(self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        loop {
+            let mut guard = ready!(self.0.poll_write_ready(context))?;
+            let written = guard.try_io(|fd| nix::unistd::write(fd.get_ref(), bytes).map_err(io::Error::from));
+            match written {
+                Ok(Err(error)) if error.kind() == io::ErrorKind::Interrupted => {}
+                Ok(result) => return Poll::Ready(result),
+                Err(_not_ready) => {}
+            }
+        }
+    }
+
+    fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Poll::Ready(Ok(()))
+    }
+
+    /// A terminal has no half that could be closed.
+    fn poll_shutdown(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Poll::Ready(Ok(()))
+    }
+}

@@ -1,0 +1,149 @@
+//! Who a container runs as.
+//!
+//! In: `user[:group]` and the image's own `/etc/passwd` and `/etc/group`. Out: numbers, the home directory, supplementary groups.
+//! Never: looks at the host's user database; takes a number for a name: an image, or whoever mounts a file over `/etc/passwd`, could call
+//! root by the number that a Pod must run as.
+
+use std::path::Path;
+
+use serde::{Deserialize, Serialize};
+
+use crate::{Error, shim::rootfs::safe_path};
+
+/// Largest user database that is read, in bytes.
+const MAX_DATABASE_BYTES: u64 = 1 << 20;
+
+/// The highest user or group that a number can mean, as runc has it.
+const MAX_ID: i64 = i32::MAX as i64;
+
+/// The resolved user.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct User {
+    pub uid: u32,
+    pub gid: u32,
+    pub groups: Vec<u32>,
+    pub home: String,
+}
+
+/// Resolves inside the root filesystem. `merges`: the groups that the image lists the user in count, too.
+pub fn resolve(root: &Path, user: &str, supplemental: &[u32], merges: bool) -> Result<User, Error> {
+    let read = |path: &str| {
+        safe_path::read_text(root, path, MAX_DATABASE_BYTES)
+            .map(Option::unwrap_or_default)
+            .map_err(|error| Error::Failed(format!("read {path} of the image: {error}")))
+    };
+    resolve_in(&read("/etc/passwd")?, &read("/etc/group")?, user, supplemental, merges).map_err(Error::Failed)
+}
+
+struct Entry<'a> {
+    name: &'a str,
+    uid: u32,
+    gid: u32,
+    home: &'a str,
+}
+
+fn entries(passwd: &str) -> impl Iterator<Item = Entry<'_>> {
+    passwd.lines().filter_map(|line| {
+        let fields: Vec<&str> = line.split(':').collect();
+        Some(Entry { name: fields.first()?, uid: id(fields.get(2)?)?, gid: id(fields.get(3)?)?, home: fields.get(5).unwrap_or(&"") })
+    })
+}
+
+/// As the image's files have it. The last number means "as it was" to the kernel, which is root.
+fn id(field: &str) -> Option<u32> {
+    field.parse().ok().filter(|id| *id != u32::MAX)
+}
+
+/// `None`: a name.
+fn number(given: &str) -> Result<Option<u32>, String> {
+    match given.parse::<i64>() {
+        Err(_) => Ok(None),
+        Ok(id) if (0..=MAX_ID).contains(&id) => Ok(Some(id as u32)),
+        Ok(_) => Err(format!("there is no user or group {given}: their numbers are 0 to {MAX_ID}")),
+    }
+}
+
+fn resolve_in(passwd: &str, group: &str, user: &str, supplemental: &[u32], merges: bool) -> Result<User, String> {
+    let (user, wanted_group) = match user.split_once(':') {
+        Some((user, group)) => (user, Some(group).filter(|group| !group.is_empty())),
+        None => (user, None),
+    };
+    let user = if user.is_empty() { "0" } else { user };
+    let number_of_user = number(user)?;
+    let entry = entries(passwd).find(|entry| number_of_user.map_or(entry.name == user, |uid| entry.uid == uid));
+    let uid = number_of_user
+        .or(entry.as_ref().map(|entry| entry.uid))
+        .ok_or_else(|| format!("unable to find user {user}: no matching entries in passwd file"))?;
+    let named_gid = |name: &str| {
+        group.lines().find_map(|line| {
+            let mut fields = line.split(':');
+            (fields.next() == Some(name)).then(|| id(fields.nth(1)?))?
+        })
+    };
+    let gid = match wanted_group {
+        Some(name) => number(name)?
+            .or_else(|| named_gid(name))
+            .ok_or_else(|| format!("unable to find group {name}: no matching entries in group file"))?,
+        None => entry.as_ref().map_or(0, |entry| entry.gid),
+    };
+    // Membership from the image counts also where a group was chosen.
+    let mut groups: Vec<u32> = entry.as_ref().filter(|_| merges).map(|entry| memberships(group, entry.name).collect()).unwrap_or_default();
+    groups.extend(supplemental);
+    if !groups.contains(&gid) {
+        // Explicit, so that the shim's own groups are never inherited.
+        groups.insert(0, gid);
+    }
+    groups.sort_unstable();
+    groups.dedup();
+    let home = entry.map(|entry| entry.home).filter(|home| !home.is_empty()).unwrap_or("/").to_owned();
+    Ok(User { uid, gid, groups, home })
+}
+
+fn memberships<'a>(group: &'a str, user: &'a str) -> impl Iterator<Item = u32> + 'a {
+    group.lines().filter_map(move |line| {
+        let fields: Vec<&str> = line.split(':').collect();
+        let member = fields.get(3)?.split(',').any(|member| member == user);
+        if member { id(fields.get(2)?) } else { None }
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const PASSWD: &str = "root:x:0:0:root:/root:/bin/sh\napp:x:1000:1001::/home/app:/bin/sh\n12:x:77:78::/twelve:\n\
+        4242:x:0:0::/:\nghost:x:4294967295:5::/:\nbroken line\n";
+    const GROUP: &str = "root:x:0:\n7:x:0:\napp:x:1001:\nwheel:x:10:root,app\naudio:x:29:app\n";
+
+    #[test]
+    fn users_and_groups() {
+        type Resolved<'a> = Result<(u32, u32, &'a [u32], &'a str), &'a str>;
+        let rows: &[(&str, &[u32], Resolved<'_>)] = &[
+            ("", &[], Ok((0, 0, &[0, 10], "/root"))),
+            ("app", &[], Ok((1000, 1001, &[10, 29, 1001], "/home/app"))),
+            ("1000", &[5], Ok((1000, 1001, &[5, 10, 29, 1001], "/home/app"))),
+            ("app:wheel", &[], Ok((1000, 10, &[10, 29], "/home/app"))),
+            ("4242", &[], Ok((4242, 0, &[0], "/"))),
+            ("4242:4343", &[7], Ok((4242, 4343, &[7, 4343], "/"))),
+            // Numbers, whatever the files call by them.
+            ("12", &[], Ok((12, 0, &[0], "/"))),
+            ("77", &[], Ok((77, 78, &[78], "/twelve"))),
+            ("app:7", &[], Ok((1000, 7, &[7, 10, 29], "/home/app"))),
+            ("+0", &[], Ok((0, 0, &[0, 10], "/root"))),
+            ("4294967295", &[], Err("there is no user or group 4294967295: their numbers are 0 to 2147483647")),
+            ("app:2147483648", &[], Err("there is no user or group 2147483648: their numbers are 0 to 2147483647")),
+            ("-1", &[], Err("there is no user or group -1: their numbers are 0 to 2147483647")),
+            ("ghost", &[], Err("unable to find user ghost: no matching entries in passwd file")),
+            ("nobody", &[], Err("unable to find user nobody: no matching entries in passwd file")),
+            ("app:none", &[], Err("unable to find group none: no matching entries in group file")),
+        ];
+        for (user, supplemental, expected) in rows {
+            let expected = match expected {
+                Ok((uid, gid, groups, home)) => Ok(User { uid: *uid, gid: *gid, groups: groups.to_vec(), home: (*home).into() }),
+                Err(text) => Err((*text).to_owned()),
+            };
+            assert_eq!(resolve_in(PASSWD, GROUP, user, supplemental, true), expected, "{user}");
+        }
+        assert_eq!(resolve_in(PASSWD, GROUP, "app", &[5], false).map(|user| user.groups), Ok(vec![5, 1001]));
+    }
+}

@@ -1,0 +1,156 @@
+//! Compiles seccomp rules into one BPF program that covers several ABIs.
+//!
+//! seccompiler compiles the argument comparisons. It supports one 64-bit ABI per program and tests
+//! call numbers one by one, so the dispatch on ABI and number is generated here.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use seccompiler::{BackendError, BpfProgram, SeccompAction, SeccompCondition, SeccompFilter, SeccompRule, TargetArch, sock_filter};
+
+use super::abi::Abi;
+
+// Opcodes of classic BPF.
+const LOAD: u16 = 0x20;
+const JUMP: u16 = 0x05;
+const IF_EQUAL: u16 = 0x15;
+const IF_ABOVE: u16 = 0x25;
+const IF_AT_LEAST: u16 = 0x35;
+const RETURN: u16 = 0x06;
+// Offsets in `struct seccomp_data`.
+const NUMBER_OFFSET: u32 = 0;
+const ARCHITECTURE_OFFSET: u32 = 4;
+const FIRST_ARGUMENT_OFFSET: u32 = 16;
+
+pub const RETURN_ENOSYS: u32 = libc::SECCOMP_RET_ERRNO | libc::ENOSYS as u32;
+
+/// A set of system calls of one ABI.
+#[derive(Default)]
+pub struct CallSet {
+    always: BTreeSet<u32>,
+    conditional: BTreeMap<i64, Vec<SeccompRule>>,
+}
+
+impl CallSet {
+    /// Adds the calls of `number` that meet all `conditions`.
+    pub fn add(&mut self, number: u32, conditions: Vec<SeccompCondition>) -> Result<(), BackendError> {
+        if conditions.is_empty() {
+            self.always.insert(number);
+        } else {
+            self.conditional.entry(number.into()).or_default().push(SeccompRule::new(conditions)?);
+        }
+        Ok(())
+    }
+
+    /// Returns a section for [`link`]. Unlisted numbers above `newest` fail with ENOSYS, so that
+    /// programs fall back to older calls.
+    pub fn compile(self, matched: SeccompAction, otherwise: SeccompAction, newest: u32) -> Result<BpfProgram, BackendError> {
+        let mut ranges: Vec<(u32, u32)> = Vec::new();
+        for number in self.always {
+            match ranges.last_mut() {
+                Some((_, last)) if *last + 1 == number => *last = number,
+                _ => ranges.push((number, number)),
+            }
+        }
+        let mut section = vec![step(LOAD, 0, 0, NUMBER_OFFSET)];
+        section.extend(search(&ranges, matched.clone().into(), 0));
+        section.extend([step(IF_ABOVE, 0, 1, newest), step(RETURN, 0, 0, RETURN_ENOSYS)]);
+        let comparisons: BpfProgram = SeccompFilter::new(self.conditional, otherwise, matched, TargetArch::x86_64)?.try_into()?;
+        // Only the leading check, up to the first return, depends on the architecture.
+        section.extend(comparisons.into_iter().skip_while(|instruction| instruction.code != RETURN).skip(1));
+        Ok(section)
+    }
+}
+
+/// A prefix for a section that returns `action` for one call, optionally only for one value of the
+/// low 32 bits of its first argument.
+pub fn intercept(number: u32, first_argument: Option<u32>, action: u32) -> BpfProgram {
+    let argument = first_argument.map_or_else(Vec::new, |value| vec![step(LOAD, 0, 0, FIRST_ARGUMENT_OFFSET), step(IF_EQUAL, 0, 1, value)]);
+    let call = vec![step(LOAD, 0, 0, NUMBER_OFFSET), step(IF_EQUAL, 0, argument.len() as u8 + 1, number)];
+    [call, argument, vec![step(RETURN, 0, 0, action)]].concat()
+}
+
+/// Joins sections into a program. A call through any other ABI kills the process.
+pub fn link(sections: Vec<(Abi, BpfProgram)>) -> BpfProgram {
+    let mut program = vec![step(LOAD, 0, 0, ARCHITECTURE_OFFSET)];
+    for (abi, section) in sections {
+        program.extend([step(IF_EQUAL, 1, 0, abi.audit_arch()), step(JUMP, 0, 0, section.len() as u32)]);
+        program.extend(section);
+    }
+    program.push(step(RETURN, 0, 0, libc::SECCOMP_RET_KILL_PROCESS));
+    program
+}
+
+/// Whether the program passes any call to a listener.
+pub fn notifies(program: &[sock_filter]) -> bool {
+    program.contains(&step(RETURN, 0, 0, libc::SECCOMP_RET_USER_NOTIF))
+}
+
+fn step(code: u16, jt: u8, jf: u8, k: u32) -> sock_filter {
+    sock_filter { code, jt, jf, k }
+}
+
+/// A binary search that returns `action` for a number in the ascending `ranges`, and otherwise
+/// continues `skip` instructions past its own end. Short paths matter: installing a filter runs it
+/// once for every system call.
+fn search(ranges: &[(u32, u32)], action: u32, skip: usize) -> BpfProgram {
+    match ranges {
+        [] => vec![step(JUMP, 0, 0, skip as u32)],
+        [(first, last)] => {
+            vec![step(IF_AT_LEAST, 0, 2, *first), step(IF_ABOVE, 1, 0, *last), step(RETURN, 0, 0, action), step(JUMP, 0, 0, skip as u32)]
+        }
+        _ => {
+            let (lower, upper) = ranges.split_at(ranges.len() / 2);
+            let above = search(upper, action, skip);
+            let below = search(lower, action, above.len() + skip);
+            // A conditional jump alone reaches only 255 instructions.
+            [vec![step(IF_AT_LEAST, 0, 1, upper[0].0), step(JUMP, 0, 0, below.len() as u32)], below, above].concat()
+        }
+    }
+}
+
+/// Interprets a program for a call whose arguments all equal `argument`.
+#[cfg(test)]
+pub fn evaluate(program: &[sock_filter], abi: Abi, number: u32, argument: u64) -> u32 {
+    const AND: u16 = 0x54;
+    let mut data = vec![number, abi.audit_arch(), 0, 0];
+    data.extend((0..6).flat_map(|_| [argument as u32, (argument >> 32) as u32]));
+    let (mut accumulator, mut at) = (0, 0);
+    loop {
+        let sock_filter { code, jt, jf, k } = program[at];
+        let jump = |condition: bool| usize::from(if condition { jt } else { jf });
+        at += 1;
+        match code {
+            LOAD => accumulator = data[k as usize / 4],
+            AND => accumulator &= k,
+            JUMP => at += k as usize,
+            IF_EQUAL => at += jump(accumulator == k),
+            IF_ABOVE => at += jump(accumulator > k),
+            IF_AT_LEAST => at += jump(accumulator >= k),
+            RETURN => return k,
+            other => panic!("instruction {other:#x}"),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_search_matches_exactly_the_listed_numbers() {
+        for gap in [1, 2, 3, 50, 1000] {
+            let mut calls = CallSet::default();
+            (0..=450).filter(|number| number % gap != 0).for_each(|number| calls.add(number, Vec::new()).unwrap());
+            let program = link(vec![(Abi::Native, calls.compile(SeccompAction::Allow, SeccompAction::Trap, 450).unwrap())]);
+            for number in (0..500).chain([0x4000_0001, u32::MAX]) {
+                let expected = match number {
+                    451.. => RETURN_ENOSYS,
+                    _ if number % gap != 0 => libc::SECCOMP_RET_ALLOW,
+                    _ => libc::SECCOMP_RET_TRAP,
+                };
+                assert_eq!(evaluate(&program, Abi::Native, number, 0), expected, "{gap} {number}");
+                assert_eq!(evaluate(&program, Abi::COMPAT, number, 0), libc::SECCOMP_RET_KILL_PROCESS);
+            }
+        }
+    }
+}

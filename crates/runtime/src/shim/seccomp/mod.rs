@@ -1,0 +1,188 @@
+//! The default seccomp filter: what containers may ask of the kernel.
+//!
+//! In: the table of system calls and the container's capabilities, or a profile. Out: BPF programs, compiled by seccompiler, and their
+//! installation.
+//! Never: allows by default; an unlisted call is refused with EPERM, one newer than the table with ENOSYS so that programs fall back.
+
+mod abi;
+mod allowlist;
+mod bpf;
+pub(super) mod listener;
+mod profile;
+#[cfg(target_arch = "x86_64")]
+mod socketcall;
+
+use std::{
+    collections::BTreeSet,
+    io,
+    os::fd::OwnedFd,
+    sync::{Arc, Mutex, PoisonError},
+};
+
+use seccompiler::{BackendError, BpfProgram, SeccompAction, SeccompCmpArgLen, SeccompCmpOp, SeccompCondition};
+
+use self::{abi::Abi, bpf::CallSet};
+use crate::{Error, Seccomp, Security, sys};
+
+/// clone(2) flags that make namespaces: CLONE_NEWNS, CGROUP, UTS, IPC, USER, PID, NET.
+const CLONE_NAMESPACES: u64 = 0x7e02_0000;
+// unshare(2) flags that create no namespace.
+const UNSHARE_FLAGS: u64 = (libc::CLONE_FS | libc::CLONE_FILES | libc::CLONE_SYSVSEM) as u64;
+// Harmless personality(2) bits: PER_LINUX32, UNAME26, and ADDR_NO_RANDOMIZE, which debuggers and
+// sanitizers need.
+const PERSONALITY_FLAGS: u64 = 0x8 | 0x2_0000 | 0x4_0000;
+const PERSONALITY_QUERY: u64 = 0xffff_ffff;
+// The operation of socketcall(2) that creates a socket.
+pub const SOCKETCALL_SOCKET: u32 = 1;
+/// socket(2) families that lead past the container: the kernel's cryptography, whose faults have let anybody change files in the page
+/// cache (CVE-2026-31431), and the hypervisor.
+const REFUSED_FAMILIES: [u64; 2] = [38, 40];
+
+/// The programs to install, in this order; none if everything is allowed.
+pub fn filters(security: &Security, capabilities: &BTreeSet<&'static str>) -> Result<Arc<Vec<BpfProgram>>, Error> {
+    match &security.seccomp {
+        _ if security.privileged => Ok(Arc::default()),
+        Seccomp::Unconfined => Ok(Arc::default()),
+        Seccomp::RuntimeDefault => cached(capabilities),
+        Seccomp::Localhost(path) => profile::load(path, capabilities).map(Arc::new),
+    }
+}
+
+type Compiled = Vec<(BTreeSet<&'static str>, Arc<Vec<BpfProgram>>)>;
+
+/// The filters for these capabilities: compiled once, also for processes that are forked from this one.
+fn cached(capabilities: &BTreeSet<&'static str>) -> Result<Arc<Vec<BpfProgram>>, Error> {
+    static COMPILED: Mutex<Compiled> = Mutex::new(Vec::new());
+    // Others make no difference.
+    let relevant: BTreeSet<&'static str> =
+        allowlist::BY_CAPABILITY.iter().map(|(name, _)| *name).filter(|name| capabilities.contains(name)).collect();
+    let mut compiled = COMPILED.lock().unwrap_or_else(PoisonError::into_inner);
+    if let Some((_, filters)) = compiled.iter().find(|(key, _)| *key == relevant) {
+        return Ok(filters.clone());
+    }
+    let filters = Arc::new(vec![default_filter(capabilities)?]);
+    // A shim compiles for its few containers; the one it was forked from only what it was asked for ahead.
+    compiled.push((relevant, filters.clone()));
+    Ok(filters)
+}
+
+/// Compiles ahead what nearly every container gets.
+pub fn prepare() {
+    if let Ok(granted) = super::process::capabilities::granted(&Security::default(), true) {
+        let _ = cached(&granted.names);
+    }
+}
+
+/// Installs a filter for this process. It needs `no_new_privs` or CAP_SYS_ADMIN.
+///
+/// Returns the descriptor for a `Listener` if the filter needs one.
+pub fn install(program: &BpfProgram) -> io::Result<Option<OwnedFd>> {
+    if bpf::notifies(program) {
+        match sys::seccomp::install_filter_with_listener(program) {
+            Ok(listener) => return Ok(Some(listener)),
+            // A process has at most one listener, and a container around this node may hold it.
+            Err(error) if error.raw_os_error() == Some(libc::EBUSY) => {}
+            Err(error) => return Err(error),
+        }
+    }
+    sys::seccomp::install_filter(program).map(|()| None)
+}
+
+fn default_filter(capabilities: &BTreeSet<&'static str>) -> Result<BpfProgram, Error> {
+    let sections = [Abi::Native, Abi::COMPAT].into_iter().map(|abi| Ok((abi, compile_section(abi, capabilities)?)));
+    let sections: Result<_, BackendError> = sections.collect();
+    sections.map(bpf::link).map_err(|error| Error::Failed(format!("compile the seccomp filter: {error}")))
+}
+
+fn compile_section(abi: Abi, capabilities: &BTreeSet<&'static str>) -> Result<BpfProgram, BackendError> {
+    let mut calls = CallSet::default();
+    let mut allow = |name: &str, conditions| abi.number(name).map_or(Ok(()), |number| calls.add(number, conditions));
+    let granted = allowlist::BY_CAPABILITY.iter().filter(|(capability, _)| capabilities.contains(capability)).map(|(_, names)| names);
+    for name in allowlist::ALWAYS.iter().chain(granted).flat_map(|names| names.split_whitespace()) {
+        allow(name, Vec::new())?;
+    }
+    // These calls use only the low half of the register, so the high half must not affect a match.
+    let first = |operator, value| SeccompCondition::new(0, SeccompCmpArgLen::Dword, operator, value);
+    let without = |bits| first(SeccompCmpOp::MaskedEq(bits), 0);
+    allow("personality", vec![without(!PERSONALITY_FLAGS)?])?;
+    allow("personality", vec![first(SeccompCmpOp::Eq, PERSONALITY_QUERY)?])?;
+    allow("socket", REFUSED_FAMILIES.into_iter().map(|family| first(SeccompCmpOp::Ne, family)).collect::<Result<_, _>>()?)?;
+    allow("clone", vec![without(CLONE_NAMESPACES)?])?;
+    allow("unshare", vec![SeccompCondition::new(0, SeccompCmpArgLen::Qword, SeccompCmpOp::MaskedEq(!UNSHARE_FLAGS), 0)?])?;
+
+    // Two calls keep their arguments in memory, which a filter cannot read.
+    let mut section = Vec::new();
+    if let Some(clone3) = abi.number("clone3").filter(|_| !capabilities.contains("SYS_ADMIN")) {
+        section.extend(bpf::intercept(clone3, None, bpf::RETURN_ENOSYS));
+    }
+    if let Some(socketcall) = abi.number("socketcall") {
+        section.extend(bpf::intercept(socketcall, Some(SOCKETCALL_SOCKET), libc::SECCOMP_RET_USER_NOTIF));
+    }
+    section.extend(calls.compile(SeccompAction::Allow, SeccompAction::Errno(libc::EPERM as u32), allowlist::NEWEST)?);
+    Ok(section)
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+    use seccomp_bpf::{RETURN_ENOSYS, evaluate};
+
+    const ALLOW: u32 = libc::SECCOMP_RET_ALLOW;
+    const DENY: u32 = libc::SECCOMP_RET_ERRNO | libc::EPERM as u32;
+    const ABIS: [Abi; 3] = [Abi::Native, Abi::I386, Abi::Arm];
+
+    #[test]
+    fn every_abi_has_the_same_rules() {
+        // Calls, first argument, result without and with CAP_SYS_ADMIN.
+        let rows = [
+            ("read execve futex ptrace seccomp fchmodat2 mseal mbind", 0, [ALLOW, ALLOW]),
+            ("mount setns bpf perf_event_open pivot_root", 0, [DENY, ALLOW]),
+            ("kexec_load init_module reboot keyctl add_key userfaultfd io_uring_setup", 0, [DENY, DENY]),
+            ("open_by_handle_at swapon settimeofday", 0, [DENY, DENY]),
+            ("clone unshare", libc::CLONE_FS as u64, [ALLOW, ALLOW]),
+            ("clone unshare", libc::CLONE_NEWUSER as u64, [DENY, ALLOW]),
+            ("unshare", 0x80, [DENY, ALLOW]),
+            ("clone3", 0, [RETURN_ENOSYS, ALLOW]),
+            ("personality", 0x4_0008, [ALLOW, ALLOW]),
+            ("personality", u64::MAX, [ALLOW, ALLOW]),
+            ("personality", 0x10_0000, [DENY, DENY]),
+            ("socket", 2, [ALLOW, ALLOW]),
+            ("socket", 39, [ALLOW, ALLOW]),
+            ("socket", 38, [DENY, DENY]),
+            ("socket", 40, [DENY, DENY]),
+            ("socket", (1 << 32) | 38, [DENY, DENY]),
+        ];
+        for abi in ABIS {
+            let filters = [BTreeSet::new(), BTreeSet::from(["SYS_ADMIN"])]
+                .map(|capabilities| bpf::link(vec![(abi, compile_section(abi, &capabilities).unwrap())]));
+            let run = |number, argument| filters.each_ref().map(|filter| evaluate(filter, abi, number, argument));
+            for (names, argument, expected) in rows {
+                for name in names.split(' ') {
+                    assert_eq!(run(abi.number(name).unwrap(), argument), expected, "{abi:?} {name}({argument:#x})");
+                }
+            }
+            assert_eq!(run(allowlist::NEWEST + 1, 0), [RETURN_ENOSYS; 2]);
+            if let Some(socketcall) = abi.number("socketcall") {
+                assert_eq!(run(socketcall, (1 << 32) | 1), [libc::SECCOMP_RET_USER_NOTIF; 2]);
+                assert_eq!(run(socketcall, 2), [ALLOW; 2]);
+            }
+        }
+    }
+
+    #[test]
+    #[cfg(target_arch = "x86_64")]
+    fn every_name_in_the_table_exists() {
+        let lists = allowlist::ALWAYS.iter().chain(allowlist::BY_CAPABILITY.iter().map(|(_, names)| names));
+        for name in lists.flat_map(|names| names.split_whitespace()) {
+            assert!(ABIS.iter().any(|abi| abi.number(name).is_some()), "{name}");
+        }
+    }
+
+    #[test]
+    fn a_filter_is_compiled_once_for_what_matters_to_it() {
+        let plain = cached(&BTreeSet::from(["CHOWN"])).unwrap();
+        assert!(Arc::ptr_eq(&plain, &cached(&BTreeSet::from(["KILL"])).unwrap()));
+        assert!(!Arc::ptr_eq(&plain, &cached(&BTreeSet::from(["SYS_ADMIN", "SYS_PTRACE"])).unwrap()));
+    }
+}
