@@ -46,7 +46,6 @@ pub mod mounts;
 mod namespace_scope;
 pub mod pids;
 pub mod resolver;
-pub mod scripted;
 mod session;
 pub mod shim;
 mod spec;

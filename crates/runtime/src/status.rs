@@ -68,7 +68,7 @@ pub struct Exit {
 
 impl Exit {
     /// The process never ran.
-    pub(crate) fn start_error(text: String, finished_at: Timestamp) -> Self {
+    pub fn start_error(text: String, finished_at: Timestamp) -> Self {
         Exit {
             exit_code: START_ERROR_EXIT_CODE,
             signal: None,
@@ -82,7 +82,7 @@ impl Exit {
     }
 
     /// Nobody recorded the end.
-    pub(crate) fn lost(started_at: Option<Timestamp>, finished_at: Timestamp) -> Self {
+    pub fn lost(started_at: Option<Timestamp>, finished_at: Timestamp) -> Self {
         Exit {
             exit_code: LOST_EXIT_CODE,
             signal: None,

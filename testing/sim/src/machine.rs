@@ -9,10 +9,8 @@ use std::{
     time::Duration,
 };
 
-use piecework_runtime::{
-    ContainerSpec, ContainerStatus, Duplex, Error, ExecSpec, Exit, Process, Runtime, SandboxSpec, SandboxStatus,
-    scripted::{Behaviour, Outcome, ScriptedRuntime},
-};
+use piecework_runtime::{ContainerSpec, ContainerStatus, Duplex, Error, ExecSpec, Exit, Process, Runtime, SandboxSpec, SandboxStatus};
+use piecework_scripted_runtime::{Behaviour, Outcome, ScriptedRuntime};
 
 use crate::{clock::SimulatedClock, random::Random};
 

@@ -4,7 +4,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use piecework_runtime::scripted::ScriptedRuntime;
+use piecework_scripted_runtime::ScriptedRuntime;
 use piecework_store::{Store, Watch};
 use serde_json::json;
 use tokio::{

@@ -331,7 +331,7 @@ mod tests {
         let server: axum::Router = axum::Router::new().fallback(async || r#"{"metadata": {}, "items": []}"#);
         let api = kube::Api::<Pod>::all(kube::Client::new(server, "default"));
         let (informer, pods) = piecework_client::informer::Informer::new(api, Default::default());
-        let runtime = Arc::new(piecework_runtime::scripted::ScriptedRuntime::new(jiff::Timestamp::UNIX_EPOCH));
+        let runtime = Arc::new(piecework_scripted_runtime::ScriptedRuntime::new(jiff::Timestamp::UNIX_EPOCH));
         let cluster = ClusterNetwork { api: "127.0.0.1:1".parse().unwrap(), service_range: "10.96.0.0/16".parse().unwrap() };
         let network = Network::new(runtime, "n".into(), Some(cluster), pods.clone(), Arc::default());
         assert!(network.check_synced().unwrap().contains("its Pods"));

@@ -14,7 +14,7 @@ use piecework_client::clock::{Clock, SystemClock};
 use piecework_client::informer::{Cache, Delta, Informer};
 use piecework_images::ImageStore;
 use piecework_runtime::Runtime;
-use piecework_runtime::scripted::{Behaviour, Outcome, ScriptedRuntime};
+use piecework_scripted_runtime::{Behaviour, Outcome, ScriptedRuntime};
 use piecework_store::embedded::{EmbeddedOptions, EmbeddedStore};
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};

@@ -1,4 +1,4 @@
-//! System calls that have no safe wrapper in rustix or nix.
+//! Low-level system calls, including all that have no safe wrapper in rustix or nix.
 //!
 //! Every function here is safe to call, except [`process::close_all_but`]. Its two callers in the
 //! shim are the only other `unsafe` code in this crate.

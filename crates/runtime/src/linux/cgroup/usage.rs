@@ -12,7 +12,7 @@ use crate::{
 };
 
 /// `None`: there is no such sandbox, or its cgroup does not count.
-pub(crate) fn of_sandbox(shared: &Shared, sandbox: &str) -> Result<Option<SandboxUsage>, Error> {
+pub(in crate::linux) fn of_sandbox(shared: &Shared, sandbox: &str) -> Result<Option<SandboxUsage>, Error> {
     let directories = &shared.directories;
     let Some(whole) = of_cgroup(&shared.layout, &directories.cgroup_sandbox(sandbox))? else { return Ok(None) };
     let mut each = BTreeMap::new();

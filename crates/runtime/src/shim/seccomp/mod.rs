@@ -126,7 +126,7 @@ fn compile_section(abi: Abi, capabilities: &BTreeSet<&'static str>) -> Result<Bp
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
-    use seccomp_bpf::{RETURN_ENOSYS, evaluate};
+    use bpf::{RETURN_ENOSYS, evaluate};
 
     const ALLOW: u32 = libc::SECCOMP_RET_ALLOW;
     const DENY: u32 = libc::SECCOMP_RET_ERRNO | libc::EPERM as u32;

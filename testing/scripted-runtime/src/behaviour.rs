@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use jiff::Timestamp;
 
-use crate::Exit;
+use piecework_runtime::Exit;
 
 /// How a scripted container ends.
 #[derive(Debug, Clone, PartialEq, Eq)]

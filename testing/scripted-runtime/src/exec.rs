@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, duplex};
 use tokio::sync::oneshot;
 
-use crate::{Error, ExecSpec, Input, Output, Process, Terminal};
+use piecework_runtime::{Error, ExecSpec, Input, Output, Process, Terminal};
 
 /// Bytes that a stream holds.
 const STREAM_BYTES: usize = 4096;

@@ -1,10 +1,23 @@
-//! A runtime without processes, for tests and simulation: containers do what a script says, on tokio's (pausable) time.
+//! A fake [`Runtime`] for tests, simulation and benchmarks.
 //!
-//! In: behaviours by image or container name, or commands through the handle. Out: the same contract as the Linux runtime.
-//! Never: starts a process or a thread, reads a clock other than tokio's, depends on hash order.
+//! Containers follow a [`Behaviour`] on tokio's pausable clock, or exit when the test calls
+//! [`ScriptedRuntime::finish`]. No process or thread is started, and runs are deterministic.
+//!
+//! # Examples
+//!
+//! ```
+//! use std::time::Duration;
+//!
+//! use piecework_scripted_runtime::{Behaviour, Outcome, ScriptedRuntime};
+//!
+//! let runtime = ScriptedRuntime::new(jiff::Timestamp::UNIX_EPOCH);
+//! // Containers of this image fail after 30 seconds.
+//! runtime.script("failing", Behaviour::ends(Duration::from_secs(30), Outcome::Code(1)));
+//! assert!(runtime.running().is_empty());
+//! ```
 
 mod behaviour;
-mod programs;
+mod exec;
 
 use std::{
     collections::BTreeMap,
@@ -15,7 +28,9 @@ use jiff::{SignedDuration, Timestamp};
 use tokio::{sync::watch, time::Instant};
 
 pub use self::behaviour::{Behaviour, Outcome};
-use crate::{ContainerSpec, ContainerState, ContainerStatus, Duplex, Error, ExecSpec, Exit, Process, Runtime, SandboxSpec, SandboxStatus};
+use piecework_runtime::{
+    ContainerSpec, ContainerState, ContainerStatus, Duplex, Error, ExecSpec, Exit, Process, Runtime, SandboxSpec, SandboxStatus,
+};
 
 /// Second byte pair of scripted Pod addresses; the low 16 bits count sandboxes.
 const ADDRESS_PREFIX: &str = "10.254";
@@ -306,7 +321,7 @@ impl Runtime for ScriptedRuntime {
 
     async fn exec(&self, id: &str, spec: &ExecSpec) -> Result<Process, Error> {
         match self.machine().container(id) {
-            Some(container) if container.is_running() => programs::run(spec),
+            Some(container) if container.is_running() => exec::run(spec),
             _ => Err(Error::NotFound(id.to_owned())),
         }
     }
@@ -314,7 +329,7 @@ impl Runtime for ScriptedRuntime {
     async fn dial(&self, sandbox: &str, port: u16) -> Result<Box<dyn Duplex>, Error> {
         match (self.machine().sandboxes.contains_key(sandbox), port) {
             (false, _) => Err(Error::NotFound(sandbox.to_owned())),
-            (true, ECHO_PORT) => Ok(Box::new(programs::echo())),
+            (true, ECHO_PORT) => Ok(Box::new(exec::echo())),
             (true, _) => Err(Error::Failed(format!("connect to port {port} in the Pod: connection refused"))),
         }
     }
