@@ -19,9 +19,9 @@ use tokio::time::Instant;
 use super::{
     BRIDGE_FILTERED, LOOPBACK_INDEX, Network, ignore_routers,
     netlink::{HardwareAddress, Netlink},
-    spares::{self, Spare},
+    netns_pool::{self, Spare},
 };
-use crate::{Error, error::Context as _, forwarding::AddressRange, pod_side};
+use crate::{Error, bridge_netns, error::Context as _, forwarding::AddressRange};
 
 /// Prefix length of a network of one address.
 const HOST_PREFIX: u8 = 32;
@@ -80,7 +80,7 @@ impl Network {
                 self.make_pair(link, address, host_netlink)?;
                 let made = netlink.index(name).context(step)?.ok_or_else(|| Error::Failed(format!("interface {name} vanished")))?;
                 // Pods have IPv4. One that does nothing then sends nothing, and its namespace can serve again. Some machines have no IPv6.
-                let _ = netlink.without_ipv6_address(made);
+                let _ = netlink.disable_ipv6_link_local(made);
                 ignore_routers(name);
                 made
             }
@@ -102,7 +102,7 @@ impl Network {
             Link::Whole => vec![AddressRange::EVERYTHING],
             Link::Services => only_gateway.into_iter().chain(services).collect(),
         };
-        destinations.into_iter().try_for_each(|to| netlink.add_route_over(inner, to, gateway)).context(step)
+        destinations.into_iter().try_for_each(|to| netlink.add_onlink_route(inner, to, gateway)).context(step)
     }
 
     /// One end at the bridge, the other in the calling thread's namespace.
@@ -166,17 +166,17 @@ impl Network {
 
     /// Keeps the network namespace of a Pod that has ended for another one, if nobody has used it. Before its address is free. Blocks.
     pub fn move_out(&self, spare: Spare, address: Ipv4Addr) {
-        let untouched = pod_side::within(&spare.namespace, || {
+        let untouched = bridge_netns::within(&spare.namespace, || {
             let mut netlink = Netlink::open_here()?;
             let read = |name: &str| fs::read_to_string(format!("/proc/thread-self/net/{name}"));
             // The kernel may still be sending what the Pod wrote last.
-            if !spares::is_silent(&read("dev")?) {
+            if !netns_pool::is_silent(&read("dev")?) {
                 return Ok(false);
             }
             let inner = own_interface(&mut netlink)?;
             // From now on nobody gets an answer from it, so that what it has sent stays as it is.
             netlink.delete_address(inner, address, HOST_PREFIX)?;
-            Ok(spares::is_untouched(&read("dev")?, &read("protocols")?))
+            Ok(netns_pool::is_untouched(&read("dev")?, &read("protocols")?))
         });
         let untouched = untouched.inspect_err(|error| tracing::debug!(%address, %error, "a network namespace does not serve again"));
         if untouched.unwrap_or(false) {
@@ -199,7 +199,7 @@ impl Network {
     pub(super) fn take_back(&self, address: Ipv4Addr) {
         let Some((outer, index)) = self.state().left_behind.remove(&address) else { return };
         // Mostly it is gone, and its name or its number may be another one's.
-        let delete = |mut netlink: Netlink| if netlink.index(&outer)? == Some(index) { netlink.delete_numbered(index) } else { Ok(()) };
+        let delete = |mut netlink: Netlink| if netlink.index(&outer)? == Some(index) { netlink.delete_by_index(index) } else { Ok(()) };
         if let Err(error) = Netlink::open().and_then(delete) {
             tracing::warn!(%address, %error, "the last Pod of this address may still answer for it");
         }
@@ -218,8 +218,8 @@ fn own_interface(netlink: &mut Netlink) -> io::Result<u32> {
 /// While packets within bridges pass the packet filter, the bridge itself translates addresses, and has to send a Pod's packets back to
 /// where they came from when the Pod meets itself behind a Service.
 pub(super) fn send_back(outer: &str, host_netlink: &mut Netlink) -> io::Result<()> {
-    if !pod_side::is_apart() && fs::read(BRIDGE_FILTERED).is_ok_and(|value| value.starts_with(b"1")) {
-        host_netlink.send_back(outer)?;
+    if !bridge_netns::is_apart() && fs::read(BRIDGE_FILTERED).is_ok_and(|value| value.starts_with(b"1")) {
+        host_netlink.enable_hairpin(outer)?;
     }
     Ok(())
 }
