@@ -10,32 +10,26 @@ use std::{
 /// Which of our crates a crate may depend on. The direction of the house: nothing points upwards.
 const DIRECTION: &[(&str, &[&str])] = &[
     ("json", &[]),
-    ("api", &["json"]),
-    ("reconcile", &["api", "json"]),
-    ("scheduler", &["api"]),
-    ("store", &["causes"]),
-    ("apiserver", &["api", "causes", "fairness", "json", "private-file", "store", "streaming"]),
-    ("client", &["fairness", "json"]),
-    ("controllers", &["api", "client", "fairness", "json", "reconcile", "removal", "scheduler"]),
-    ("images", &["causes", "removal"]),
-    ("causes", &[]),
+    ("codec", &["json"]),
     ("fairness", &[]),
-    ("private-file", &[]),
-    ("removal", &[]),
-    ("runtime", &["removal", "streaming"]),
+    ("fs", &[]),
+    ("telemetry", &[]),
     ("streaming", &[]),
-    ("node", &["api", "client", "fairness", "images", "json", "removal", "runtime", "streaming"]),
-    ("join", &["api", "causes", "client", "private-file"]),
-    ("cli", &["api", "causes", "client", "images", "json"]),
-    // For tests only: it puts the whole house into one thread.
-    ("sim", &["api", "apiserver", "client", "controllers", "images", "node", "reconcile", "runtime", "store"]),
-    // For tests only: hostile input for whatever decodes.
-    ("fuzzing", &["api", "apiserver", "images", "json", "store"]),
-    // For tests only: a real server that is killed.
-    ("crash", &["runtime"]),
+    ("api", &["json"]),
+    ("reconcile", &["api", "codec", "json"]),
+    ("scheduler", &["api", "codec"]),
+    ("store", &["telemetry"]),
+    ("apiserver", &["api", "fairness", "fs", "json", "store", "streaming", "telemetry"]),
+    ("client", &["codec", "fairness", "json"]),
+    ("controllers", &["api", "client", "codec", "fairness", "fs", "json", "reconcile", "scheduler", "telemetry"]),
+    ("images", &["fs", "telemetry"]),
+    ("runtime", &["fs", "streaming"]),
+    ("node", &["api", "client", "codec", "fairness", "fs", "images", "json", "runtime", "streaming"]),
+    ("join", &["api", "client", "fs", "telemetry"]),
+    ("cli", &["api", "client", "images", "json", "telemetry"]),
 ];
 /// Crates whose dependencies may not be able to do I/O.
-const PURE: &[&str] = &["api", "causes", "json", "reconcile", "scheduler"];
+const PURE: &[&str] = &["api", "codec", "json", "reconcile", "scheduler"];
 const EFFECTS: &[&str] = &["tokio", "hyper", "axum", "kube", "nix", "rusqlite", "rand", "uuid", "tracing", "reqwest", "tempfile", "libc"];
 
 /// Decisions that live in a crate that does more.
@@ -90,7 +84,7 @@ fn selects_are_biased() {
 
 #[test]
 fn tests_do_not_sleep() {
-    let is_test = |path: &Path| path.components().any(|part| part.as_os_str().to_string_lossy().contains("test"));
+    let is_test = |path: &Path| path.components().any(|part| part.as_os_str().to_string_lossy().contains("tests"));
     // Beside the code, tests may let paused time pass, which takes none.
     let sleeps_inline = |text: &str| {
         let tests = text.split_once("#[cfg(test)]\nmod tests {").unwrap_or_default().1;

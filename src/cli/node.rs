@@ -102,7 +102,7 @@ fn parse_runtime(text: &str) -> Result<RuntimeChoice, String> {
     }
 }
 
-fn parse_thresholds(text: &str) -> Result<threshold::Thresholds, String> {
+fn parse_thresholds(text: &str) -> Result<threshold::Thresholds, threshold::ParseError> {
     text.parse()
 }
 

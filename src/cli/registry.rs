@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use clap::Args;
-use piecework_images::registries::{InsecureRegistry, Mirror, RegistryConfig};
+use piecework_images::registry::{InsecureRegistry, Mirror, RegistryConfig};
 
 // The flags are global so that they may follow `image pull`.
 #[derive(Debug, Clone, Args)]

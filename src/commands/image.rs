@@ -16,5 +16,5 @@ pub async fn execute(options: ImageOptions) -> anyhow::Result<()> {
     }
     let directory = data_dir::prepare(options.data_dir)?;
     let store = ImageStore::open(&directory.join("images"))?.with_registries(options.registries.to_config());
-    piecework_cli::image::run(&store, options.command).await
+    Ok(piecework_cli::image::run(&store, options.command).await?)
 }

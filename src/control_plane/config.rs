@@ -8,7 +8,7 @@ use std::{
 };
 
 use piecework_apiserver::{NodeLossTolerations, STORE_LIMIT_BYTES};
-use piecework_images::registries::RegistryConfig;
+use piecework_images::registry::RegistryConfig;
 use piecework_node::Housekeeping;
 use piecework_runtime::{Rlimit, linux::cni::Places};
 

@@ -10,7 +10,7 @@ use std::{
 
 use anyhow::{Context, bail};
 use piecework_client::clock::{Clock, SystemClock};
-use piecework_images::{ImageStore, host::HostImage, registries::RegistryConfig};
+use piecework_images::{ImageStore, host::HostImage, registry::RegistryConfig};
 use piecework_node::{
     Images,
     host_shutdown::{self, HostShutdown},

@@ -1,37 +1,60 @@
-//! The everyday verbs as kubectl spells them, `piecework run` and `piecework image`: parsing of options, requests, printing.
+//! The client commands: a subset of kubectl, `piecework run` and `piecework image`.
 //!
-//! In: clap options and a `kube::Client` (a socket or the router in this process). Out: text on stdout and stderr, an exit code.
-//! Never: reads the store, starts a server, decides what the API decides; polls.
+//! [`run_verb`] executes `get`, `describe`, `logs`, `apply`, `delete` or `wait` against any
+//! [`kube::Client`]. Options, output and error messages follow kubectl.
+//!
+//! # Modules
+//!
+//! - [`options`]: command-line definitions.
+//! - `commands`: one module per subcommand, including [`run`] and [`image`].
+//! - `client`, `discovery`, `watcher`: access to the API server.
+//! - `manifest`, `target`, `three_way_merge`: input parsing and client-side apply.
+//! - `output`, `terminal`: tables, JSON, YAML and JSONPath, and the streams they go to.
+//!
+//! # Examples
+//!
+//! ```no_run
+//! use clap::Parser;
+//!
+//! #[derive(Parser)]
+//! struct Args {
+//!     #[command(subcommand)]
+//!     command: piecework_cli::Verb,
+//! }
+//!
+//! # async fn example(client: kube::Client) {
+//! let args = Args::parse_from(["piecework", "get", "jobs", "-o", "wide"]);
+//! let exit_code = piecework_cli::run_verb(client, args.command).await;
+//! assert_eq!(exit_code, 0);
+//! # }
+//! ```
 
-pub mod failure;
-pub mod image;
+mod client;
+mod commands;
+mod discovery;
+mod error;
 pub mod limits;
-pub mod manifest;
+mod manifest;
 pub mod options;
-pub mod output;
-pub mod resources;
-pub mod run;
-pub mod server;
-pub mod terminal;
-pub mod three_way;
-pub mod watching;
-
-mod describe;
+mod output;
 mod target;
+mod terminal;
 #[cfg(test)]
 mod tests;
-mod verbs;
+mod three_way_merge;
+mod watcher;
 
+pub use commands::{image, run};
 pub use options::Verb;
 
-use failure::Failure;
+use client::Server;
+use error::Failure;
 use piecework_client::clock::{Clock, SystemClock};
-use server::Server;
 use std::sync::Arc;
 use terminal::Terminal;
 
 /// What every verb works with.
-pub struct Context {
+pub(crate) struct Context {
     pub server: Server,
     pub terminal: Terminal,
     pub clock: Arc<dyn Clock>,
@@ -52,14 +75,14 @@ pub fn run_verb(client: kube::Client, verb: Verb) -> futures::future::LocalBoxFu
 }
 
 /// Like `run_verb` with given streams and clock.
-pub async fn run_in(context: &Context, verb: Verb) -> u8 {
+pub(crate) async fn run_in(context: &Context, verb: Verb) -> u8 {
     let result = match verb {
-        Verb::Get(options) => verbs::get::get(context, options).await,
-        Verb::Describe(options) => describe::describe(context, options).await,
-        Verb::Logs(options) => verbs::logs::logs(context, options).await,
-        Verb::Apply(options) => verbs::apply::apply(context, options).await,
-        Verb::Delete(options) => verbs::delete::delete(context, options).await,
-        Verb::Wait(options) => verbs::wait::wait(context, options).await,
+        Verb::Get(options) => commands::get::get(context, options).await,
+        Verb::Describe(options) => commands::describe::describe(context, options).await,
+        Verb::Logs(options) => commands::logs::logs(context, options).await,
+        Verb::Apply(options) => commands::apply::apply(context, options).await,
+        Verb::Delete(options) => commands::delete::delete(context, options).await,
+        Verb::Wait(options) => commands::wait::wait(context, options).await,
     };
     match result {
         Ok(()) => 0,

@@ -2,7 +2,8 @@
 //!
 //! In: files, directories, standard input. Out: objects with apiVersion, kind and a name. Never: a request; the meaning of fields.
 
-use crate::{failure::Failure, limits::MAX_MANIFEST_BYTES};
+use crate::error::Failure;
+use crate::limits::MAX_MANIFEST_BYTES;
 use serde_json::Value;
 use std::{io::Read, path::Path};
 

@@ -217,9 +217,17 @@ pub struct WaitOptions {
 }
 
 /// Go's notation, and nothing below zero.
-pub fn duration(text: &str) -> Result<Duration, String> {
+pub fn duration(text: &str) -> Result<Duration, ParseError> {
     let parsed = piecework_api::duration::parse(text).and_then(|duration| Duration::try_from(duration).ok());
-    parsed.ok_or_else(|| format!("{text:?} is not a duration like 30s, 5m or 1h30m"))
+    parsed.ok_or_else(|| ParseError::InvalidDuration(text.to_owned()))
+}
+
+/// An invalid option value.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum ParseError {
+    /// The value is not a non-negative duration in Go syntax.
+    #[error("{0:?} is not a duration like 30s, 5m or 1h30m")]
+    InvalidDuration(String),
 }
 
 #[cfg(test)]

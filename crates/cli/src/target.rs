@@ -2,7 +2,7 @@
 //!
 //! In: the words of the command line. Out: types with names. Never: a request.
 
-use crate::failure::Failure;
+use crate::error::Failure;
 
 /// A type and the names wanted of it; no names means all.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -2,7 +2,7 @@
 //!
 //! In: text. Out: bytes on two streams. Never: decides what is said.
 
-use crate::failure::Failure;
+use crate::error::Failure;
 use std::{
     io::{self, IsTerminal, Write},
     sync::{Arc, Mutex, PoisonError},
@@ -36,6 +36,7 @@ impl Terminal {
     }
 
     /// Any two streams; not interactive.
+    #[cfg(test)]
     pub fn new(out: impl Write + Send + 'static, err: impl Write + Send + 'static) -> Self {
         Self { out: Arc::new(Mutex::new(out)), err: Arc::new(Mutex::new(err)), interactive: false, shows_output: false }
     }

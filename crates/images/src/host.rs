@@ -14,7 +14,8 @@ use std::{
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use rustix::fs::XattrFlags;
 
-use crate::{Error, Image, ImageConfig, reference::Reference};
+use crate::oci::reference::Reference;
+use crate::{Error, Image, ImageConfig};
 
 /// The image's name; it has no other tag than `latest`.
 pub const NAME: &str = "piecework.dev/host";

@@ -39,8 +39,8 @@ pub struct Server {
 impl Server {
     /// # Errors
     /// How it is to be written.
-    pub fn parse(url: &str) -> Result<Self, String> {
-        let wrong = || format!("{url:?} is not an address like https://10.0.0.1:6443");
+    pub fn parse(url: &str) -> Result<Self, Error> {
+        let wrong = || Error::InvalidServerUrl(url.to_owned());
         let uri: Uri = url.parse().map_err(|_| wrong())?;
         if uri.scheme_str() != Some("https") || !matches!(uri.path(), "" | "/") || uri.query().is_some() {
             return Err(wrong());
@@ -188,7 +188,7 @@ mod tests {
     #[test]
     fn addresses_of_servers() {
         for (url, port) in [("https://10.0.0.1:6443", 6443), ("https://example.com/", 443), ("https://[fd00::1]:7", 7)] {
-            assert_eq!(Server::parse(url).map(|server| server.port()), Ok(port), "{url}");
+            assert_eq!(Server::parse(url).unwrap().port(), port, "{url}");
         }
         for url in ["", "10.0.0.1:6443", "http://10.0.0.1:6443", "https://a/b", "https://u:p@a", "https://a?b"] {
             assert!(Server::parse(url).is_err(), "{url}");

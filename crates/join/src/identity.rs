@@ -42,7 +42,7 @@ impl Identity {
     ///
     /// # Errors
     /// What is missing or cannot be understood.
-    pub fn parse(text: &str) -> Result<Self, String> {
+    pub(crate) fn parse(text: &str) -> Result<Self, String> {
         let chain: Vec<CertificateDer<'static>> =
             CertificateDer::pem_slice_iter(text.as_bytes()).collect::<Result<_, _>>().map_err(|error| format!("certificate: {error}"))?;
         let first = chain.first().ok_or("there is no certificate")?.clone();

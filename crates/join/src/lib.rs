@@ -1,16 +1,45 @@
-//! How a machine becomes a node: it makes sure of the server, shows a bootstrap token, gets certificates of its own and renews them in
-//! time.
+//! TLS bootstrapping for nodes, compatible with kubeadm.
 //!
-//! In: the server's URL, a token or certificates of an earlier life, the node's name and address. Out: a client with the rights of the
-//! node, and a serving certificate that follows. Never: a private key outside of the node's directory; a request with a token to a server
-//! that was not made sure of; a word about Pods.
+//! [`enter`] verifies the API server and exchanges a bootstrap token for a client certificate.
+//! [`Membership::keep`] obtains the serving certificate and renews both. The token is sent only to
+//! a verified server, and private keys stay in the node's directory.
+//!
+//! # Modules
+//!
+//! - [`trust`]: CA discovery and pinning.
+//! - [`connection`]: API clients that authenticate with a token or a certificate.
+//! - `csr`, `renewal`: requesting and rotating certificates.
+//! - [`identity`], `cert_store`: certificates and keys, in memory and on disk.
+//!
+//! # Examples
+//!
+//! ```no_run
+//! use piecework_client::clock::SystemClock;
+//! use piecework_join::{Options, Trust, connection::Server};
+//!
+//! # use piecework_api::bootstrap_token::Token;
+//! # async fn example(token: Token) -> Result<(), piecework_join::Error> {
+//! let options = Options {
+//!     server: Server::parse("https://10.0.0.1:6443")?,
+//!     token: Some(token),
+//!     trust: Trust::default(),
+//!     directory: "/var/lib/piecework/node-identity".into(),
+//!     node_name: "worker-1".into(),
+//!     address: std::net::Ipv4Addr::new(10, 0, 0, 2).into(),
+//! };
+//! let membership = piecework_join::enter(options, std::sync::Arc::new(SystemClock)).await?;
+//! match membership.keep().await {}
+//! # }
+//! ```
 
+mod cert_store;
 pub mod connection;
-pub mod files;
+mod csr;
 pub mod identity;
 pub mod limits;
 mod renewal;
-mod request;
+#[cfg(test)]
+mod tests;
 pub mod trust;
 
 use std::{net::IpAddr, path::PathBuf, sync::Arc};
@@ -22,10 +51,10 @@ use piecework_client::{
     clock::Clock,
 };
 
+use cert_store::Files;
 use connection::Server;
-use files::Files;
+use csr::Purpose;
 use identity::Current;
-use request::Purpose;
 pub use trust::Trust;
 
 /// Why a machine did not become a node.
@@ -34,6 +63,12 @@ pub enum Error {
     /// The command line or a file has to be corrected.
     #[error("{0}")]
     Given(String),
+    /// The server URL is not of the form `https://HOST[:PORT]`.
+    #[error("{0:?} is not an address like https://10.0.0.1:6443")]
+    InvalidServerUrl(String),
+    /// A certificate is not valid X.509.
+    #[error("invalid certificate: {0}")]
+    InvalidCertificate(x509_parser::nom::Err<x509_parser::error::X509Error>),
     /// The server is not the one that was meant.
     #[error("{0}")]
     Untrusted(String),
@@ -108,7 +143,7 @@ async fn try_once(options: &Options, files: &Files, clock: &Arc<dyn Clock>) -> R
     let store_ca = || if stored.as_ref() == Some(&ca_pem) { Ok(()) } else { files.write_authority(&ca_pem) };
     let own = Arc::new(Current::new(Purpose::Client.name()));
     let known = files.certificate(Purpose::Client)?;
-    let usable = known.filter(|known| known.is_for(&request::user(&options.node_name)) && !known.expired(clock.now()));
+    let usable = known.filter(|known| known.is_for(&csr::user(&options.node_name)) && !known.expired(clock.now()));
     match usable {
         Some(known) => {
             store_ca()?;
@@ -119,8 +154,8 @@ async fn try_once(options: &Options, files: &Files, clock: &Arc<dyn Clock>) -> R
                 Error::Given("this machine has no certificate that is still good: a bootstrap token is needed (--token-file)".into())
             })?;
             let client = connection::with_token(&options.server, &ca_pem, token)?;
-            let wanted = request::Wanted { purpose: Purpose::Client, node_name: &options.node_name, address: options.address };
-            let issued = request::obtain(&client, &wanted).await?;
+            let wanted = csr::Wanted { purpose: Purpose::Client, node_name: &options.node_name, address: options.address };
+            let issued = csr::obtain(&client, &wanted).await?;
             store_ca()?;
             files.write_certificate(Purpose::Client, &issued)?;
             own.set(issued);
@@ -130,7 +165,7 @@ async fn try_once(options: &Options, files: &Files, clock: &Arc<dyn Clock>) -> R
     let names = vec![options.node_name.clone(), options.address.to_string()];
     let serving = Arc::new(Current::new(Purpose::Serving.name()).with_self_signed(names).map_err(Error::Given)?);
     if let Some(known) = files.certificate(Purpose::Serving)?
-        && known.is_for(&request::user(&options.node_name))
+        && known.is_for(&csr::user(&options.node_name))
         && known.names(options.address)
         && !known.expired(clock.now())
     {
@@ -160,6 +195,3 @@ impl Membership {
         }
     }
 }
-
-#[cfg(test)]
-mod tests;

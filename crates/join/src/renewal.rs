@@ -7,12 +7,9 @@ use std::{convert::Infallible, time::Duration};
 
 use piecework_client::backoff::{Backoff, RetryLimits};
 
-use crate::{
-    Error, Membership, connection,
-    identity::{Current, Identity},
-    limits,
-    request::{self, Purpose, Wanted},
-};
+use crate::csr::{self, Purpose, Wanted};
+use crate::identity::{Current, Identity};
+use crate::{Error, Membership, connection, limits};
 
 /// Ends only when dropped.
 pub(crate) async fn keep(membership: &Membership, purpose: Purpose, current: &Current) -> Infallible {
@@ -59,12 +56,12 @@ async fn is_early(membership: &Membership, purpose: Purpose, identity: &Identity
 /// With the node's own certificate. Where that is refused and its time is over or has not come, with the token.
 async fn obtain(membership: &Membership, purpose: Purpose) -> Result<Identity, Error> {
     let wanted = Wanted { purpose, node_name: &membership.node_name, address: membership.address };
-    let obtained = request::obtain(&membership.client, &wanted).await;
+    let obtained = csr::obtain(&membership.client, &wanted).await;
     let now = membership.clock.now();
     let is_good = membership.own.get().is_some_and(|own| own.has_begun(now) && !own.expired(now));
     match (obtained, &membership.token) {
         (obtained, _) if obtained.is_ok() || is_good || purpose != Purpose::Client => obtained,
-        (_, Some(token)) => request::obtain(&connection::with_token(&membership.server, &membership.ca_pem, token)?, &wanted).await,
+        (_, Some(token)) => csr::obtain(&connection::with_token(&membership.server, &membership.ca_pem, token)?, &wanted).await,
         (obtained, None) => obtained.map_err(|error| {
             Error::Given(format!("{error}; by this machine's clock its certificate is no good: start again with a token (--token-file)"))
         }),

@@ -32,8 +32,8 @@ pub struct Trust {
 ///
 /// # Errors
 /// Fails if `der` is not an X.509 certificate.
-pub fn hash(der: &[u8]) -> Result<String, String> {
-    let (_, certificate) = X509Certificate::from_der(der).map_err(|error| format!("invalid certificate: {error}"))?;
+pub fn hash(der: &[u8]) -> Result<String, Error> {
+    let (_, certificate) = X509Certificate::from_der(der).map_err(Error::InvalidCertificate)?;
     Ok(format!("sha256:{}", hex::encode(Sha256::digest(certificate.public_key().raw))))
 }
 
@@ -48,7 +48,10 @@ fn parse_bundle(bundle: &str, source: &str) -> Result<Vec<CaCertificate>, Error>
     let mut certificates = Vec::new();
     for der in CertificateDer::pem_slice_iter(bundle.as_bytes()) {
         let der = der.map_err(|error| invalid(format!("invalid PEM: {error}")))?;
-        certificates.push(CaCertificate { hash: hash(&der).map_err(invalid)?, pem: Pem::new("CERTIFICATE", der.to_vec()) });
+        certificates.push(CaCertificate {
+            hash: hash(&der).map_err(|error| invalid(error.to_string()))?,
+            pem: Pem::new("CERTIFICATE", der.to_vec()),
+        });
     }
     if certificates.is_empty() {
         return Err(invalid("no PEM certificate found".into()));

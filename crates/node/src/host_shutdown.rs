@@ -16,12 +16,13 @@ use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 
 use crate::Images;
+use crate::host::paths::Paths;
+use crate::images::stop_signal;
 use crate::pod::attempt::AttemptState;
-use crate::pod::join::join;
 use crate::pod::observed::Observation;
 use crate::pod::record::Record;
-use crate::shell::paths::Paths;
-use crate::shell::{records, signal};
+use crate::pod::recovery::join;
+use crate::records;
 
 /// The longest shutdown grace period; keeps the deadline from overflowing.
 const MAX_SHUTDOWN_GRACE: Duration = Duration::from_secs(24 * 3600);
@@ -105,9 +106,9 @@ async fn stop_container(
     deadline: Instant,
 ) -> Result<Observation, Error> {
     let ContainerStatus { id, name, attempt, image, image_id, .. } = container;
-    runtime.signal_container(&id, signal::polite(images, None, Some(&image)).await).await?;
+    runtime.signal_container(&id, stop_signal::polite(images, None, Some(&image)).await).await?;
     if timeout_at(deadline, runtime.wait_container(&id)).await.is_err() {
-        runtime.signal_container(&id, signal::SIGKILL).await?;
+        runtime.signal_container(&id, stop_signal::SIGKILL).await?;
     }
     let state = AttemptState::Exited(runtime.wait_container(&id).await?);
     Ok(Observation::State { container: name, attempt, id, image, image_id, state })

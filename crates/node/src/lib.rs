@@ -1,29 +1,76 @@
-//! The node agent: Pod workers, container status, server for logs and streams, Node object and lease.
+//! The node agent, piecework's counterpart of the kubelet.
 //!
-//! In: Pods bound to this node (watch). Out: container actions on `Runtime`, status patches, Events, the final DELETE of a terminated Pod.
-//! Never: the store; a decision outside `pod`, `pressure` and `shell::admission`.
+//! [`run`] registers a Node, runs the Pods bound to it on a [`Runtime`], and reports their status
+//! through the Kubernetes API.
+//!
+//! # Modules
+//!
+//! Each row builds on the rows below it.
+//!
+//! | Modules | Role |
+//! |---|---|
+//! | `agent`, `server` | Pod admission and dispatch; HTTPS server for logs and streams |
+//! | `worker` | One task per Pod, which executes the actions of the state machine |
+//! | `probes`, `eviction`, `node_status` | Probes and hooks; reclaiming resources; heartbeats |
+//! | `context`, [`host_shutdown`] | State shared by all workers; graceful node shutdown |
+//! | `volumes`, `images`, `logs`, `records` | Pod data on disk |
+//! | `resolve` | Translation of Pod specs into runtime specs |
+//! | `host`, [`network`] | Host statistics and paths; Services, DNS and routes |
+//! | `pod`, [`pressure`] | Pure logic: the Pod state machine and the eviction policy |
+//!
+//! # Examples
+//!
+//! Run an agent with a custom eviction threshold:
+//!
+//! ```no_run
+//! # use std::sync::Arc;
+//! use piecework_client::clock::SystemClock;
+//! use piecework_node::{Housekeeping, Options};
+//!
+//! # async fn example(
+//! #     mut options: Options,
+//! #     client: kube::Client,
+//! #     runtime: Arc<dyn piecework_runtime::Runtime>,
+//! #     images: piecework_images::ImageStore,
+//! # ) -> Result<(), Box<dyn std::error::Error>> {
+//! let mut housekeeping = Housekeeping::default();
+//! housekeeping.eviction.thresholds = "memory.available<500Mi".parse()?;
+//! options.housekeeping = Some(housekeeping);
+//!
+//! let (_stop, shutdown) = tokio::sync::watch::channel(false);
+//! piecework_node::run(options, client, runtime, images, Arc::new(SystemClock), shutdown).await?;
+//! # Ok(())
+//! # }
+//! ```
 
 mod accept;
-mod authorization;
-mod cached_pods;
-pub mod elapsed;
+mod agent;
+mod context;
 mod error;
+mod eviction;
+mod go_duration;
+mod host;
 pub mod host_shutdown;
+mod images;
 pub mod limits;
-pub mod logs;
-pub mod machine;
+mod logs;
 pub mod network;
-pub mod pod;
+mod node_status;
+mod options;
+mod pod;
 pub mod pressure;
+mod probes;
+mod records;
 pub mod registration;
-pub mod resolve;
-pub mod shell;
-pub mod streams;
+mod resolve;
+mod server;
+#[cfg(test)]
+mod tests;
+mod volumes;
+mod worker;
 
 use std::net::{IpAddr, SocketAddr};
-use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::Duration;
 
 use k8s_openapi::api::core::v1::{Node, Pod};
 use piecework_client::Api;
@@ -31,72 +78,21 @@ use kube::api::ListParams;
 use piecework_client::clock::Clock;
 use piecework_client::informer::Informer;
 use piecework_runtime::Runtime;
-use tokio::sync::{oneshot, watch};
+use tokio::sync::watch;
 
 pub use error::Error;
-use logs::server;
-use machine::facts::Facts;
-use machine::heartbeat::Heartbeat;
-use machine::node::Announcement;
+pub use options::{Eviction, Housekeeping, Options};
+
+use context::Context;
+use host::info::Facts;
+use host::paths::Paths;
+pub use images::Images;
 use network::prerequisites::Prerequisites;
-use network::ready::Network;
+use network::state::Network;
+use node_status::heartbeat::Heartbeat;
+use node_status::node::Announcement;
 use registration::Registration;
-use shell::context::Context;
-pub use shell::images::Images;
-use shell::memory::Memory;
-use shell::paths::Paths;
-
-/// What one agent needs to know.
-pub struct Options {
-    pub node_name: String,
-    /// Pods' logs, volumes and the agent's own records live below it.
-    pub data_dir: PathBuf,
-    /// `None`: Pods are told nothing of the API server and of Services.
-    pub cluster: Option<network::ClusterNetwork>,
-    /// For the server of logs and streams; it serves only clients whose certificate this accepts.
-    pub tls: rustls::ServerConfig,
-    pub registration: Registration,
-    /// Told when the Node says where this agent is: logs and streams work from then on.
-    pub registered: Option<oneshot::Sender<()>>,
-    /// How many Pods the node announces that it takes.
-    pub max_pods: u32,
-    /// `None`: the machine is not looked after, so Pods may fill its disks.
-    pub housekeeping: Option<Housekeeping>,
-    /// Makes the agent terminate its Pods before it stops.
-    pub host_shutdown: host_shutdown::HostShutdown,
-}
-
-/// What an agent does for its machine beside running Pods.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Housekeeping {
-    /// Percent of the image store's disk in use from which images that nobody uses are removed, until `image_low_percent`.
-    pub image_high_percent: u64,
-    pub image_low_percent: u64,
-    /// Whether what Pods get from Secrets, ConfigMaps and as tokens is kept in memory; needs the right to mount.
-    pub files_in_memory: bool,
-    pub eviction: Eviction,
-}
-
-/// When Pods have to leave because the machine runs out of something.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Eviction {
-    pub thresholds: pressure::threshold::Thresholds,
-    /// How long a pressure is told after it was last seen.
-    pub transition: Duration,
-}
-
-impl Default for Eviction {
-    fn default() -> Self {
-        Eviction { thresholds: pressure::threshold::Thresholds::default(), transition: limits::PRESSURE_TRANSITION }
-    }
-}
-
-impl Default for Housekeeping {
-    fn default() -> Self {
-        let (image_high_percent, image_low_percent) = (limits::IMAGE_HIGH_PERCENT, limits::IMAGE_LOW_PERCENT);
-        Housekeeping { image_high_percent, image_low_percent, files_in_memory: true, eviction: Eviction::default() }
-    }
-}
+use volumes::tmpfs::Memory;
 
 /// Runs until `shutdown` resolves. Then it leaves containers running and only stops following them,
 /// unless `Options::host_shutdown` has begun.
@@ -136,7 +132,7 @@ async fn run_agent(
     for directory in [paths.logs(), paths.all_volumes(), paths.records()] {
         std::fs::create_dir_all(&directory).map_err(|source| Error::Directory { path: directory, source })?;
     }
-    if let Err(error) = shell::disk::spread(&paths.logs()) {
+    if let Err(error) = host::disk::spread(&paths.logs()) {
         tracing::debug!(%error, "the directories of logs lie side by side");
     }
     let address = options.registration.address;
@@ -146,9 +142,9 @@ async fn run_agent(
 
     let of_this_node = ListParams::default().fields(&format!("spec.nodeName={}", options.node_name));
     let (mut informer, cache) = Informer::new(Api::<Pod>::all(client.clone()), of_this_node);
-    informer.set_decoder(cached_pods::decode);
-    informer.set_transform(cached_pods::reduce);
-    let host_ports_changed = network::follow::watch_host_ports(&mut informer);
+    informer.set_decoder(agent::pod_cache::decode);
+    informer.set_transform(agent::pod_cache::reduce);
+    let host_ports_changed = network::sync::watch_host_ports(&mut informer);
     let (changed, changes) = watch::channel(());
     informer.add_handler(move |_| changed.send_replace(()));
     let network = Network::new(Arc::clone(&runtime), options.node_name.clone(), options.cluster.clone(), cache.clone(), host_ports_changed);
@@ -158,15 +154,15 @@ async fn run_agent(
     let router = server::router(server::Logs { context: Arc::clone(&context), pods: cache.clone(), changes, kept_files });
 
     let (keeps_house, keeping) = (options.housekeeping.is_some(), options.housekeeping.unwrap_or_default());
-    let image_collector = shell::image_garbage::Collector::default();
-    let mut keeper = shell::pressure::Keeper::new(Arc::clone(&context), cache.clone(), keeping.eviction.clone(), &image_collector);
+    let image_collector = eviction::image_gc::Collector::default();
+    let mut keeper = eviction::monitor::Keeper::new(Arc::clone(&context), cache.clone(), keeping.eviction.clone(), &image_collector);
     let obstacle = watch::Sender::new(None);
     let heartbeat = heartbeat(&context, facts, options.registration, bound.port(), obstacle.subscribe());
     let node = tokio::select! {
         biased;
         _ = shutdown.wait_for(|stop| *stop) => return Ok(()),
         node = async {
-            machine::name::wait(&context.client, &heartbeat.announcement).await;
+            node_status::name_claim::wait(&context.client, &heartbeat.announcement).await;
             if keeps_house {
                 keeper.begin().await;
             }
@@ -181,18 +177,18 @@ async fn run_agent(
     // Runs beside the heartbeat and the Pod workers: the prerequisites may take indefinitely.
     let networking = async {
         prerequisites.wait(&obstacle).await;
-        let follow = async { network::follow::run(&context.network, client, join_networks(&context, &node, address).await).await };
+        let follow = async { network::sync::run(&context.network, client, join_networks(&context, &node, address).await).await };
         let check = || async { context.runtime.obstacle().await.or_else(|| context.network.check_synced()) };
         tokio::select! {
             biased;
             never = follow => never,
-            never = machine::readiness::watch(check, obstacle), if keeps_house => never,
+            never = node_status::readiness::watch(check, obstacle), if keeps_house => never,
         }
     };
 
-    let measured = shell::usage::watch(Arc::clone(&context), cache.clone());
+    let measured = eviction::usage::watch(Arc::clone(&context), cache.clone());
     let collected = image_collector.watch(Arc::clone(&context), cache.clone(), keeping);
-    let agent = shell::agent::run(Arc::clone(&context), informer, cache, shutdown);
+    let agent = agent::run(Arc::clone(&context), informer, cache, shutdown);
     let result = tokio::select! {
         biased;
         result = agent => result,
@@ -222,7 +218,7 @@ fn heartbeat(
     port: u16,
     obstacle: watch::Receiver<Option<String>>,
 ) -> Heartbeat {
-    let identity = machine::name::identity(&registration.identity, &facts);
+    let identity = node_status::name_claim::identity(&registration.identity, &facts);
     Heartbeat {
         client: context.client.clone(),
         clock: Arc::clone(&context.clock),
@@ -246,13 +242,13 @@ fn heartbeat(
 }
 
 /// Settles which addresses the Pods here have among those of other machines. Out: this machine, if there can be others.
-async fn join_networks(context: &Context, node: &Node, address: IpAddr) -> Option<network::follow::Own> {
+async fn join_networks(context: &Context, node: &Node, address: IpAddr) -> Option<network::sync::Own> {
     // A node on loopback has no neighbours, so it needs no routes.
     let cluster = context.network.cluster.as_ref().filter(|_| !address.is_loopback())?;
-    if let Err(why) = network::elsewhere::settle(&context.client, &*context.runtime, cluster, node).await {
+    if let Err(why) = network::routes::settle(&context.client, &*context.runtime, cluster, node).await {
         tracing::warn!("other machines do not reach the Pods here: {why}");
     }
-    Some(network::follow::Own { name: context.facts.node_name.clone(), address })
+    Some(network::sync::Own { name: context.facts.node_name.clone(), address })
 }
 
 /// Removes the volumes of all Pods below the agent's data directory, those in memory too. For a process that leaves nothing behind; call it
@@ -260,7 +256,7 @@ async fn join_networks(context: &Context, node: &Node, address: IpAddr) -> Optio
 pub fn remove_volumes(data_dir: &std::path::Path) -> std::io::Result<()> {
     let paths = Paths::new(data_dir.to_owned());
     for entry in std::fs::read_dir(paths.all_volumes()).into_iter().flatten() {
-        shell::volume::remove_all(&entry?.path())?;
+        volumes::setup::remove_all(&entry?.path())?;
     }
     let memory = Memory::new(paths.memory(), true);
     for entry in std::fs::read_dir(paths.memory()).into_iter().flatten() {

@@ -9,6 +9,9 @@ use k8s_openapi::api::core::v1::Taint;
 
 use crate::limits::LEASE_SECONDS;
 
+/// The agent's field manager and Event source. Clients filter on the kubelet's name.
+pub(crate) const COMPONENT: &str = "kubelet";
+
 /// What a Node says of itself beside what its machine is.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Registration {

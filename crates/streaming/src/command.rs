@@ -6,6 +6,7 @@ use bytes::Bytes;
 use serde::Deserialize;
 use tokio::sync::mpsc;
 
+use crate::error::OpenError;
 use crate::{
     Protocol, Socket,
     limits::{MAX_CONTROL_FRAME_BYTES, STREAM_CREATION_TIMEOUT},
@@ -117,15 +118,15 @@ impl RemoteCommand {
     /// Takes over an upgraded connection. With SPDY the client has to open its streams first.
     ///
     /// # Errors
-    /// A text when it does not, or the protocol is one for ports.
-    pub async fn open(socket: impl Socket, protocol: Protocol, wanted: Streams) -> Result<Self, String> {
+    /// Fails if it does not, or the protocol is one for ports.
+    pub async fn open(socket: impl Socket, protocol: Protocol, wanted: Streams) -> Result<Self, OpenError> {
         match protocol {
             Protocol::WebSocketCommand(form) => Ok(Self::over_websocket(socket, form, wanted)),
             Protocol::SpdyCommand => match tokio::time::timeout(STREAM_CREATION_TIMEOUT, Self::over_spdy(socket, wanted)).await {
                 Ok(command) => command,
-                Err(_) => Err(format!("the client did not open its streams within {} s", STREAM_CREATION_TIMEOUT.as_secs())),
+                Err(_) => Err(OpenError::Timeout),
             },
-            other => Err(format!("{other:?} does not carry a command")),
+            other => Err(OpenError::NotACommandProtocol(other)),
         }
     }
 
@@ -143,22 +144,22 @@ impl RemoteCommand {
         }
     }
 
-    async fn over_spdy(socket: impl Socket, wanted: Streams) -> Result<Self, String> {
+    async fn over_spdy(socket: impl Socket, wanted: Streams) -> Result<Self, OpenError> {
         let (connection, mut opened) = spdy::serve(socket);
         let mut found: [Option<SpdyStream>; 5] = Default::default();
         let expected = [true, wanted.stdin, wanted.stdout, wanted.stderr && !wanted.tty, wanted.tty];
         let names = ["error", "stdin", "stdout", "stderr", "resize"];
         // They are only counted, as by the kubelet: programs in Go say `tty` for the query and for the streams, and often differently.
         for _ in expected.into_iter().filter(|expected| *expected) {
-            let Some(stream) = opened.recv().await else { return Err("the client left before it opened its streams".into()) };
+            let Some(stream) = opened.recv().await else { return Err(OpenError::Disconnected) };
             let name = stream.headers.get("streamtype").unwrap_or_default();
             match names.iter().position(|known| *known == name) {
                 Some(index) if found[index].is_none() => found[index] = Some(stream),
-                _ => return Err(format!("the client opened a stream {name:?} that is unknown, or open already")),
+                _ => return Err(OpenError::UnexpectedStream(name.to_owned())),
             }
         }
         let [error, stdin, stdout, stderr, resize] = found;
-        let Some(error) = error else { return Err("no error stream".into()) };
+        let Some(error) = error else { return Err(OpenError::MissingErrorStream) };
         Ok(RemoteCommand {
             stdin: stdin.map(|stream| stream.incoming),
             stdout: stdout.map(|stream| stream.outgoing),

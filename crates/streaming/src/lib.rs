@@ -1,24 +1,48 @@
-//! Streams of bytes between a client and a container: exec and port-forward over WebSocket and SPDY/3.1 (spec/api.md 4.7).
+//! The exec, attach and port-forward protocols over WebSocket and SPDY/3.1 (spec/api.md 4.7).
 //!
-//! In: an upgraded connection and what was negotiated for it. Out: channels of bytes (standard input, output, terminal sizes, ports), the
-//! same whatever protocol carries them.
-//! Never: knows Pods or processes; holds more bytes than the named bounds allow when one side does not take them.
+//! [`negotiate`] selects a protocol from the request headers. [`RemoteCommand`] and [`PortForward`]
+//! then expose the upgraded connection as byte streams, with buffers bounded by [`limits`].
+//!
+//! # Modules
+//!
+//! - [`negotiation`]: HTTP upgrade headers.
+//! - [`command`], [`port_forward`]: the server side of a session.
+//! - [`client`]: the client side, over SPDY.
+//! - [`outcome`]: the exit status of a command.
+//! - [`stream`]: protocol-independent streams, carried by [`spdy`] or [`websocket`].
+//!
+//! # Examples
+//!
+//! ```
+//! use piecework_streaming::{Protocol, Purpose, negotiate};
+//!
+//! let request = http::Request::post("/exec")
+//!     .header("connection", "Upgrade")
+//!     .header("upgrade", "SPDY/3.1")
+//!     .header("x-stream-protocol-version", "v4.channel.k8s.io")
+//!     .body(())?;
+//! let upgrade = negotiate(Purpose::Command, request.headers()).expect("a supported protocol");
+//! assert_eq!(upgrade.protocol, Protocol::SpdyCommand);
+//! # Ok::<(), http::Error>(())
+//! ```
 
-pub mod caller;
+pub mod client;
 pub mod command;
+mod error;
 pub mod limits;
 pub mod negotiation;
 pub mod outcome;
-pub mod ports;
+pub mod port_forward;
 pub mod spdy;
 pub mod stream;
 pub mod websocket;
 
-pub use caller::{Call, connect_port};
+pub use client::{Call, connect_port};
 pub use command::{LastWord, RemoteCommand, Resizes, Streams, TerminalSize};
+pub use error::{ExitError, OpenError};
 pub use negotiation::{Agreed, Messages, Protocol, Purpose, Refusal, negotiate};
 pub use outcome::Outcome;
-pub use ports::{PortConnection, PortForward};
+pub use port_forward::{PortConnection, PortForward};
 pub use stream::{Connection, Incoming, Outgoing};
 pub use websocket::{copy_frames, send_bytes, send_lines};
 

@@ -4,6 +4,8 @@
 
 use serde_json::Value;
 
+use crate::error::ExitError;
+
 /// How a remote command ended.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Outcome {
@@ -50,11 +52,11 @@ impl Outcome {
 ///
 /// # Errors
 /// Its message, when the command could not be run; what is odd, when it is no last word.
-pub fn exit_code(last_word: &[u8]) -> Result<i32, String> {
+pub fn exit_code(last_word: &[u8]) -> Result<i32, ExitError> {
     let Ok(status) = serde_json::from_slice::<Value>(last_word) else {
         return Err(match last_word {
-            [] => "the connection ended before the command did".into(),
-            text => String::from_utf8_lossy(text).into_owned(),
+            [] => ExitError::Disconnected,
+            text => ExitError::Remote(String::from_utf8_lossy(text).into_owned()),
         });
     };
     if status["status"] == "Success" {
@@ -63,7 +65,7 @@ pub fn exit_code(last_word: &[u8]) -> Result<i32, String> {
     let causes = status["details"]["causes"].as_array().map(Vec::as_slice).unwrap_or_default();
     let told = causes.iter().find(|cause| cause["reason"] == "ExitCode").and_then(|cause| cause["message"].as_str()?.parse().ok());
     told.filter(|_| status["reason"] == "NonZeroExitCode")
-        .ok_or_else(|| status["message"].as_str().unwrap_or("it failed without a message").to_owned())
+        .ok_or_else(|| ExitError::Remote(status["message"].as_str().unwrap_or("it failed without a message").to_owned()))
 }
 
 #[cfg(test)]
@@ -94,11 +96,11 @@ mod tests {
             assert_eq!(String::from_utf8_lossy(&outcome.status()), expected);
             let read = match &outcome {
                 Outcome::Exited { code, .. } => Ok(*code),
-                Outcome::Failed(why) => Err(format!("Internal error occurred: {why}")),
+                Outcome::Failed(why) => Err(ExitError::Remote(format!("Internal error occurred: {why}"))),
             };
             assert_eq!(exit_code(expected.as_bytes()), read);
         }
-        assert_eq!(exit_code(b"no such container"), Err("no such container".into()));
+        assert_eq!(exit_code(b"no such container"), Err(ExitError::Remote("no such container".into())));
         assert!(exit_code(b"").is_err() && exit_code(b"{}").is_err());
     }
 }

@@ -28,7 +28,7 @@ use piecework_client::{
     throttle::considerate,
 };
 use piecework_images::ImageStore;
-use piecework_runtime::scripted::ScriptedRuntime;
+use piecework_scripted_runtime::ScriptedRuntime;
 use tempfile::TempDir;
 use tokio::{sync::watch, task::JoinHandle};
 

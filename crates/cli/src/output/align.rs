@@ -1,42 +1,20 @@
-//! Columns of text: cells that end with a tab are padded so that neighbouring lines agree (elastic tab stops).
-//!
-//! In: lines with tabs. Out: lines with spaces. Never: tabs in the output, trailing padding after a line's last cell.
+//! Aligns tab-separated text into columns.
+
+use std::io::Write;
+
+use tabwriter::TabWriter;
 
 /// Spaces between a column's widest cell and the next column.
 const PADDING: usize = 2;
 
 /// Replaces tabs with spaces. A column reaches over consecutive lines that have a cell there which ends with a tab.
 pub fn align(text: &str) -> String {
-    let lines: Vec<Vec<&str>> = text.lines().map(|line| line.split('\t').collect()).collect();
-    let mut widths: Vec<Vec<usize>> = lines.iter().map(|cells| vec![0; cells.len().saturating_sub(1)]).collect();
-    let columns = widths.iter().map(Vec::len).max().unwrap_or(0);
-    for column in 0..columns {
-        let mut start = 0;
-        while start < lines.len() {
-            if widths[start].len() <= column {
-                start += 1;
-                continue;
-            }
-            let end = (start..lines.len()).find(|line| widths[*line].len() <= column).unwrap_or(lines.len());
-            let width = (start..end).map(|line| lines[line][column].chars().count()).max().unwrap_or(0) + PADDING;
-            for line in &mut widths[start..end] {
-                line[column] = width;
-            }
-            start = end;
-        }
+    let mut writer = TabWriter::new(Vec::new()).minwidth(0).padding(PADDING);
+    for line in text.lines() {
+        writeln!(writer, "{line}").expect("writing to a Vec cannot fail");
     }
-    let mut out = String::new();
-    for (cells, widths) in lines.iter().zip(&widths) {
-        for (at, cell) in cells.iter().enumerate() {
-            out.push_str(cell);
-            if let Some(width) = widths.get(at) {
-                out.extend(std::iter::repeat_n(' ', width - cell.chars().count()));
-            }
-        }
-        out.truncate(out.trim_end_matches(' ').len());
-        out.push('\n');
-    }
-    out
+    let aligned = writer.into_inner().expect("writing to a Vec cannot fail");
+    String::from_utf8_lossy(&aligned).split_terminator('\n').flat_map(|line| [line.trim_end_matches(' '), "\n"]).collect()
 }
 
 #[cfg(test)]

@@ -2,7 +2,7 @@
 //!
 //! In: values. Out: text. Never: a value's order of lists.
 
-use crate::three_way::sorted;
+use crate::three_way_merge::sorted;
 use serde::Serialize;
 use serde_json::Value;
 

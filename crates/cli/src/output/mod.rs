@@ -8,7 +8,7 @@ pub mod jsonpath;
 pub mod table;
 pub mod yaml;
 
-use crate::failure::Failure;
+use crate::error::Failure;
 use serde_json::Value;
 
 /// The object, or the list, without `metadata.managedFields`, as kubectl prints JSON and YAML: who owns which field is for programs.

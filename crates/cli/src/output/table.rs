@@ -1,6 +1,7 @@
-//! The server's Tables as kubectl prints them.
+//! Prints `meta.k8s.io/v1` Tables as kubectl does.
 //!
-//! In: `meta.k8s.io/v1` Tables. Out: aligned lines. Never: computes a cell (except the age column of a server without Tables).
+//! `tabwriter` is not used here because it forgets column widths on every flush, and a watch must
+//! keep them (test `a_watch_goes_on_in_the_same_columns`).
 
 use serde_json::Value;
 
@@ -72,6 +73,7 @@ impl Table {
     }
 
     /// Rows that were added and not yet printed, header lines included.
+    #[cfg(test)]
     pub fn is_empty(&self) -> bool {
         self.lines.is_empty()
     }

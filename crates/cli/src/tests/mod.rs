@@ -4,10 +4,13 @@
 #![allow(clippy::unwrap_used)]
 
 mod objects;
-mod running;
-mod waiting;
+mod run;
+mod wait;
 
-use crate::{Context, Verb, limits::MAX_LOG_LINE_BYTES, server::Server, terminal::Terminal};
+use crate::client::Server;
+use crate::limits::MAX_LOG_LINE_BYTES;
+use crate::terminal::Terminal;
+use crate::{Context, Verb};
 use axum::{Router, extract::Path, routing::get};
 use clap::Parser;
 use piecework_apiserver::{ApiServer, Identity, Options, pki::Pki};

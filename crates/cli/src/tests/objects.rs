@@ -52,7 +52,7 @@ async fn apply_loses_nothing_in_silence() {
     let change = async |patch: Value| house.server.merge_patch("/api/v1/namespaces/default/configmaps/c", &patch).await.unwrap();
     change(json!({"metadata": {"labels": {"a": "theirs"}}})).await;
     assert!(apply(&format!("resourceVersion: '{read}', labels: {{a: old}}")).await.contains("(Conflict)"));
-    change(json!({"metadata": {"annotations": {crate::three_way::LAST_APPLIED: "[]"}}})).await;
+    change(json!({"metadata": {"annotations": {crate::three_way_merge::LAST_APPLIED: "[]"}}})).await;
     assert!(apply("labels: {}").await.contains("is no JSON object"));
 }
 

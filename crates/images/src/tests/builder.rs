@@ -118,7 +118,7 @@ pub fn layout(directory: &Path, name: Option<&str>, layers: &[Vec<u8>], compress
 /// An image configuration for these plain layers.
 pub fn configuration(layers: &[Vec<u8>]) -> Vec<u8> {
     let diff_ids: Vec<String> = layers.iter().map(|l| digest(l)).collect();
-    serde_json::to_vec(&serde_json::json!({"architecture": crate::document::architecture(), "os": "linux",
+    serde_json::to_vec(&serde_json::json!({"architecture": crate::oci::document::architecture(), "os": "linux",
         "config": {"Entrypoint": ["/bin/e"], "Cmd": ["c"], "Env": ["A=b"], "WorkingDir": "/w", "User": "1:2", "StopSignal": "SIGINT"},
         "rootfs": {"type": "layers", "diff_ids": diff_ids}}))
     .unwrap()

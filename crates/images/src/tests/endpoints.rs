@@ -2,13 +2,13 @@
 
 use std::{fs, path::Path, process::Command};
 
-use super::{
-    builder::*,
-    faults::keyring,
-    logins::{ROBOT, blob, challenge, reply, serve},
-    registry::{BASIC, push, start_with},
-};
-use crate::{Error, Image, ImageStore, credentials::Keyring, registries::RegistryConfig};
+use super::auth::{ROBOT, blob, challenge, reply, serve};
+use super::builder::*;
+use super::failures::keyring;
+use super::registry::{BASIC, push, start_with};
+use crate::registry::config::RegistryConfig;
+use crate::registry::credentials::Keyring;
+use crate::{Error, Image, ImageStore};
 
 /// Writes `hosts.toml` for `namespace` below `root`.
 fn configure(root: &Path, namespace: &str, hosts: &str) -> RegistryConfig {

@@ -5,10 +5,9 @@ use std::fs;
 use serde_json::{Value, json};
 
 use super::builder::*;
-use crate::{
-    ImageStore, Naming, architecture,
-    document::{ANNOTATION_REF_NAME, MEDIA_CONFIG, MEDIA_INDEX, MEDIA_LAYER_TAR, MEDIA_MANIFEST},
-};
+use crate::oci::document::{MEDIA_CONFIG, MEDIA_INDEX, MEDIA_LAYER_TAR, MEDIA_MANIFEST};
+use crate::{ImageStore, Naming, architecture};
+use oci_spec::image::ANNOTATION_REF_NAME;
 
 /// A layout in a directory named `tool`. Its methods return descriptors.
 struct Layout(tempfile::TempDir);

@@ -1,11 +1,9 @@
 //! Layers become directories for overlayfs; hostile ones are refused and touch nothing outside.
 
 use super::builder::*;
-use crate::{
-    Error,
-    limits::UnpackLimits,
-    unpack::{Purpose, unpack},
-};
+use crate::Error;
+use crate::layers::unpack::{Purpose, unpack};
+use crate::limits::UnpackLimits;
 use std::{
     os::unix::fs::{FileTypeExt, MetadataExt, PermissionsExt},
     path::Path,
@@ -15,7 +13,7 @@ fn is_root() -> bool {
     rustix::process::geteuid().is_root()
 }
 
-fn unpack_here(entries: &[Entry], limits: UnpackLimits) -> (tempfile::TempDir, Result<crate::unpack::Unpacked, Error>) {
+fn unpack_here(entries: &[Entry], limits: UnpackLimits) -> (tempfile::TempDir, Result<crate::layers::unpack::Unpacked, Error>) {
     // The root of the layer lies two levels down, so that an escape would land in a place we can look at.
     let outer = tempfile::tempdir().unwrap();
     std::fs::create_dir_all(outer.path().join("a/fs")).unwrap();

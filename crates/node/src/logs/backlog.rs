@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 
-use super::parts::{self, Part};
+use super::segments::{self, Part};
 
 /// How many more files may be kept, for all readers of a node together.
 pub struct Room {
@@ -53,7 +53,7 @@ impl<'a> Backlog<'a> {
 
     /// For a reader that has read all: opens what is there. Out: whether there was any.
     pub async fn refill(&mut self) -> io::Result<bool> {
-        parts::after(self.path, self.newest).await?.into_iter().for_each(|part| self.push(part, None));
+        segments::after(self.path, self.newest).await?.into_iter().for_each(|part| self.push(part, None));
         Ok(!self.parts.is_empty())
     }
 
@@ -61,9 +61,9 @@ impl<'a> Backlog<'a> {
     pub async fn keep(&mut self, room: &Room) -> bool {
         // A fault that lasts is told by `refill`, after all that is here was read.
         if room.free() == 0 {
-            return parts::is_last(self.path, self.newest).await.unwrap_or(true);
+            return segments::is_last(self.path, self.newest).await.unwrap_or(true);
         }
-        for part in parts::after(self.path, self.newest).await.unwrap_or_default() {
+        for part in segments::after(self.path, self.newest).await.unwrap_or_default() {
             let Ok(permit) = Arc::clone(&room.files).try_acquire_owned() else { return false };
             self.push(part, Some(permit));
         }

@@ -1,17 +1,14 @@
-//! Container logs: reading files in the CRI format, following them, and the server that hands them out.
-//!
-//! In: log files that shims write. Out: text. Never: writes to a log file.
+//! Reads and follows container logs in the CRI format. Only the runtime writes them.
 
 mod backlog;
-pub mod cri;
+mod cri;
 pub mod options;
-pub mod parts;
-pub mod server;
+mod segments;
+pub mod selection;
 pub mod stream;
-pub mod tail;
+mod tail;
 #[cfg(test)]
 mod tests;
-pub mod which;
 
 pub use backlog::Room;
 pub use stream::last_bytes;

@@ -19,7 +19,7 @@ use tokio::time::{Instant, sleep_until};
 use super::backlog::{Backlog, Room};
 use super::cri::{self, Stream};
 use super::options::LogOptions;
-use super::parts::{self, Part};
+use super::segments::{self, Part};
 use super::tail::tail_start;
 use crate::limits::{LOG_KEEP_PERIOD, LOG_LINE_BYTES, LOG_PERIOD, LOG_READ_BYTES, LOG_STALL_PATIENCE};
 
@@ -160,7 +160,7 @@ async fn change(watch: Option<&DirectoryWatch>) -> io::Result<()> {
 
 /// The first file that is wanted, at its place, and those that follow.
 async fn begin(path: &Path, lines: Option<u64>, stream: Option<Stream>) -> io::Result<(Part, VecDeque<Part>)> {
-    let mut parts = parts::all(path).await?;
+    let mut parts = segments::all(path).await?;
     let (index, offset) = match lines {
         Some(lines) => tail_start(&mut parts, lines, stream).await?,
         None => (0, 0),

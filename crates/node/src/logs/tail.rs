@@ -8,7 +8,7 @@ use tokio::fs::File;
 use tokio::io::{self, AsyncReadExt, AsyncSeekExt};
 
 use super::cri::{self, Stream};
-use super::parts::Part;
+use super::segments::Part;
 use crate::limits::LOG_READ_BYTES;
 
 /// Where the last `lines` whole lines (of one stream, or of all) begin: index of the file, and offset in it. Pieces that directly precede

@@ -13,7 +13,7 @@ use super::backlog::{Backlog, Room};
 use super::cri::Stream;
 use super::last_bytes;
 use super::options::LogOptions;
-use super::parts;
+use super::segments;
 use super::stream::{if_any_left, send_log, send_watched};
 use super::tail::tail_start;
 
@@ -95,7 +95,7 @@ async fn the_tail_of_a_long_file_is_found_across_buffers() {
     let line = |number: usize| format!("2024-01-01T00:00:01Z stdout F {number} {}\n", "x".repeat(number % 977));
     let lines: Vec<String> = (0..2000).map(line).collect();
     write(&path, &lines.concat());
-    let mut parts = parts::all(&path).await.unwrap();
+    let mut parts = segments::all(&path).await.unwrap();
     for wanted in [1_usize, 2, 500, 1500, 1999, 2000] {
         let start = tail_start(&mut parts, wanted as u64, None).await.unwrap();
         let before: usize = lines[..2000 - wanted].iter().map(String::len).sum();
@@ -278,7 +278,7 @@ async fn removed_files_are_kept_while_there_is_room() {
         let directory = tempfile::tempdir().unwrap();
         let (path, room) = (directory.path().join("0.log"), Room::new(files));
         write(&path, LOG);
-        let mut read = parts::all(&path).await.unwrap();
+        let mut read = segments::all(&path).await.unwrap();
         let mut backlog = Backlog::new(&path, &read[0], [].into());
         for number in 1..=5 {
             rotate(&path, number);
@@ -298,9 +298,9 @@ async fn a_file_is_left_only_when_the_next_is_written_to() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("0.log");
     write(&path, LOG);
-    let first = parts::all(&path).await.unwrap().remove(0);
+    let first = segments::all(&path).await.unwrap().remove(0);
     rotate(&path, 1);
-    assert!(parts::after(&path, first.inode).await.unwrap().is_empty());
+    assert!(segments::after(&path, first.inode).await.unwrap().is_empty());
     write(&path, LOG);
-    assert_eq!(parts::after(&path, first.inode).await.unwrap().len(), 1);
+    assert_eq!(segments::after(&path, first.inode).await.unwrap().len(), 1);
 }

@@ -4,18 +4,18 @@
 //! Never: anything before the first Pod with a network of its own, or a node port, needs it; a listener that answers other machines, except
 //! load balancers (`health`).
 
-pub mod dns;
-pub mod elsewhere;
-pub mod follow;
+mod dns;
 mod health;
 mod host_pods;
-pub mod links;
-mod places;
-pub mod plan;
+mod peer_limits;
+mod plan;
 pub(crate) mod prerequisites;
-pub mod ready;
 mod relay;
-pub mod services;
+pub(crate) mod routes;
+pub(crate) mod service_links;
+mod services;
+pub(crate) mod state;
+pub(crate) mod sync;
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
@@ -25,6 +25,14 @@ use piecework_runtime::forwarding::AddressRange;
 pub const DOMAIN: &str = "cluster.local";
 /// Port of the Service `kubernetes`.
 pub const API_SERVICE_PORT: u16 = 443;
+
+/// The cluster's names, as one node serves them.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct ClusterDns {
+    /// `cluster.local`.
+    pub domain: String,
+    pub server: Ipv4Addr,
+}
 
 /// What one node needs to know of the cluster's network.
 #[derive(Debug, Clone, PartialEq, Eq)]

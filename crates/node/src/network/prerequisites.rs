@@ -15,7 +15,7 @@ use piecework_client::error_log::plain;
 use piecework_codec::Codec;
 use tokio::sync::watch;
 
-use super::elsewhere;
+use super::routes;
 use crate::Options;
 use crate::limits::{NODE_RETRY_BASE, NODE_RETRY_CAP};
 
@@ -69,7 +69,7 @@ impl Prerequisites {
         if self.needs_pod_cidr {
             let node = Api::<Node>::all(self.client.clone()).get_opt(&self.node).await;
             let node = node.map_err(|error| format!("failed to get the Node: {}", plain(&error)))?;
-            node.as_ref().and_then(elsewhere::announced).ok_or("the Node has no IPv4 spec.podCIDR yet (--wait-for-pod-cidr)")?;
+            node.as_ref().and_then(routes::announced).ok_or("the Node has no IPv4 spec.podCIDR yet (--wait-for-pod-cidr)")?;
         }
         Ok(())
     }

@@ -9,7 +9,8 @@ use piecework_runtime::{bridge_netns, forwarding::AddressRange};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 
-use super::{is_local, places::Places};
+use super::is_local;
+use super::peer_limits::Places;
 use crate::accept;
 use crate::limits::{RELAYED_CONNECTIONS, RELAYED_CONNECTIONS_OF_A_POD};
 

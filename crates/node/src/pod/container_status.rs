@@ -17,7 +17,7 @@ use super::attempt::{Attempt, AttemptState};
 use super::observed::{Container, FAILED_MOUNT, Image, ImageFailure, SANDBOX_CHANGED, WITHDRAWN};
 use super::outcome::{self, Next};
 use super::spec::Policy;
-use crate::elapsed;
+use crate::go_duration;
 use crate::limits::STATUS_TEXT_BYTES;
 
 /// What upstream says of a container whose end nobody saw.
@@ -117,7 +117,7 @@ fn restart_wait(spec: &ContainerSpec, container: &Container, around: Surrounding
     if delay_seconds == 0 {
         return None;
     }
-    let delay = elapsed::spell(delay_seconds.saturating_mul(1000));
+    let delay = go_duration::spell(delay_seconds.saturating_mul(1000));
     Some(waiting("CrashLoopBackOff", Some(format!("back-off {delay} restarting failed container={} pod={}", spec.name, around.pod))))
 }
 

@@ -53,9 +53,9 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::pod::cases::{exited, observed, pod, running};
     use crate::pod::observed::Observation;
     use crate::pod::record::Record;
+    use crate::pod::status_tests::{exited, observed, pod, running};
 
     #[test]
     fn a_restart_of_all_containers_survives_an_agent_restart() {

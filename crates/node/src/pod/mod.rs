@@ -4,28 +4,27 @@
 //! Never: I/O, a clock, randomness, logging. Same input, same output.
 
 pub mod attempt;
+pub mod clock_jump;
 pub mod condition;
 pub mod container_status;
 pub mod forced_restart;
 pub mod initialization;
-pub mod join;
+#[cfg(test)]
+mod lifecycle_tests;
 pub mod observed;
 pub mod outcome;
 pub mod patch;
 pub mod probe;
+#[cfg(test)]
+mod property_tests;
+#[cfg(test)]
+mod reboot_tests;
 pub mod record;
-pub mod set_back;
+pub mod recovery;
+pub mod resources;
 pub mod spec;
 pub mod status;
+#[cfg(test)]
+mod status_tests;
 pub mod step;
-pub mod storage_limits;
 pub mod termination;
-
-#[cfg(test)]
-mod cases;
-#[cfg(test)]
-mod laws;
-#[cfg(test)]
-mod lifecycle_cases;
-#[cfg(test)]
-mod reboot_cases;

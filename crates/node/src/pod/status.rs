@@ -13,9 +13,9 @@ use super::container_status::{Restart, Surroundings, container_status, shorten_m
 use super::initialization;
 use super::observed::{Observed, Sandbox};
 use super::outcome::{self, Ending, Stop};
+use super::resources;
 use super::spec::{self, Policy, Role};
 use crate::limits::POD_MESSAGES_BYTES;
-use crate::resolve::resources;
 
 /// The status of a Pod.
 pub fn status(pod: &Pod, observed: &Observed, now: Timestamp) -> PodStatus {

@@ -10,8 +10,8 @@ use piecework_api::quantity::{Quantity, canonical};
 
 use super::signal::{Signal, binary};
 use super::state::Scarce;
+use crate::pod::resources::{amount, pod_requests};
 use crate::pod::spec;
-use crate::resolve::resources::{amount, pod_requests};
 
 /// Pods of this priority and above are never evicted (upstream's SystemCriticalPriority).
 const CRITICAL_PRIORITY: i32 = 2_000_000_000;
@@ -89,7 +89,7 @@ pub fn message(pod: &Pod, scarce: &Scarce, shares: &[Share<'_>]) -> String {
 /// for memory.
 pub fn refusal(pod: &Pod, pressures: &super::state::Pressures) -> Option<String> {
     use super::signal::Pressure;
-    use crate::resolve::resources::quality_of_service;
+    use crate::pod::resources::quality_of_service;
     use k8s_openapi::api::core::v1::Taint;
     use piecework_api::quality_of_service::QualityOfService;
     if pressures.is_empty() || is_critical(pod) {

@@ -70,26 +70,37 @@ impl Thresholds {
     }
 }
 
-impl FromStr for Thresholds {
-    type Err = String;
+/// An invalid list of eviction thresholds.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum ParseError {
+    /// An entry has no `<`.
+    #[error("{0:?} is not SIGNAL<QUANTITY, such as memory.available<100Mi")]
+    Malformed(String),
+    /// An entry names an unknown signal.
+    #[error("unsupported eviction signal {:?}: it is one of {}", .0, Signal::ALL.map(|signal| signal.name()).join(", "))]
+    UnsupportedSignal(String),
+    /// Two entries name the same signal.
+    #[error("duplicate eviction threshold specified for {}", .0.name())]
+    DuplicateSignal(Signal),
+    /// A value is neither a percentage nor a non-negative quantity.
+    #[error("{}: {reason}", .signal.name())]
+    InvalidValue { signal: Signal, reason: String },
+}
 
-    fn from_str(text: &str) -> Result<Self, String> {
+impl FromStr for Thresholds {
+    type Err = ParseError;
+
+    fn from_str(text: &str) -> Result<Self, ParseError> {
         let mut all: Vec<Threshold> = Vec::new();
         for statement in text.split(',').map(str::trim).filter(|statement| !statement.is_empty()) {
-            let (name, value) =
-                statement.split_once('<').ok_or_else(|| format!("{statement:?} is not SIGNAL<QUANTITY, such as memory.available<100Mi"))?;
-            let signal = Signal::ALL.into_iter().find(|signal| signal.name() == name.trim()).ok_or_else(|| {
-                let known: Vec<&str> = Signal::ALL.iter().map(|signal| signal.name()).collect();
-                format!("unsupported eviction signal {:?}: it is one of {}", name.trim(), known.join(", "))
-            })?;
+            let (name, value) = statement.split_once('<').ok_or_else(|| ParseError::Malformed(statement.to_owned()))?;
+            let signal = Signal::ALL.into_iter().find(|signal| signal.name() == name.trim());
+            let signal = signal.ok_or_else(|| ParseError::UnsupportedSignal(name.trim().to_owned()))?;
             if all.iter().any(|threshold| threshold.signal == signal) {
-                return Err(format!("duplicate eviction threshold specified for {}", signal.name()));
+                return Err(ParseError::DuplicateSignal(signal));
             }
-            all.extend(least(value.trim()).map_err(|why| format!("{}: {why}", signal.name()))?.map(|(least, text)| Threshold {
-                signal,
-                least,
-                text,
-            }));
+            let minimum = least(value.trim()).map_err(|reason| ParseError::InvalidValue { signal, reason })?;
+            all.extend(minimum.map(|(least, text)| Threshold { signal, least, text }));
         }
         all.sort_by_key(|threshold| threshold.signal);
         Ok(Thresholds(all))
@@ -149,7 +160,7 @@ mod tests {
             ("memory.available<x", "quantities must match"),
         ];
         for (text, why) in wrong {
-            let error = text.parse::<Thresholds>().unwrap_err();
+            let error = text.parse::<Thresholds>().unwrap_err().to_string();
             assert!(error.contains(why), "{text}: {error}");
         }
     }

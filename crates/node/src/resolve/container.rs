@@ -15,8 +15,9 @@ use super::downward::NodeFacts;
 use super::projected::Origin;
 use super::sources::Sources;
 use super::volumes::{self, Plan};
-use super::{ConfigError, Unmade, environment, mount_options, process, resources};
-use crate::network::links::Link;
+use super::{ConfigError, Unmade, environment, mount_options, process};
+use crate::network::service_links::Link;
+use crate::pod::resources;
 use crate::pod::spec::title;
 
 /// Where the file that holds the termination message is, when the Pod does not say.
@@ -67,7 +68,7 @@ pub fn container_spec(from: &Ingredients<'_>) -> Result<(ContainerSpec, Plan), U
         user: process::user(&title(from.pod), spec, from.container, config)?,
         supplemental_groups: process::supplemental_groups(spec),
         mounts,
-        resources: resources::container_resources(spec, from.container, from.facts.memory_bytes)?,
+        resources: resources::container_resources(spec, from.container, from.facts.memory_bytes),
         security: security(from),
         stdin: from.container.stdin == Some(true),
         stdin_once: from.container.stdin_once == Some(true),

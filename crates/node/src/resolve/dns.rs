@@ -2,9 +2,9 @@
 //!
 //! In: the Pod, the cluster's DNS server, the host's `resolv.conf`. Out: file contents and names. Never: reads a file.
 
-use std::net::Ipv4Addr;
-
 use k8s_openapi::api::core::v1::{Pod, PodDNSConfig, PodSpec};
+
+use crate::network::ClusterDns;
 
 /// What resolvers take at most (resolv.conf(5), and upstream's limits). More is left out, last first.
 const NAMESERVERS: usize = 3;
@@ -16,14 +16,6 @@ const CLUSTER_NDOTS: &str = "ndots:5";
 const HOSTNAME_BYTES: usize = 64;
 /// Longest label of a name.
 const LABEL_BYTES: usize = 63;
-
-/// The cluster's names, as one node serves them.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ClusterDns {
-    /// `cluster.local`.
-    pub domain: String,
-    pub server: Ipv4Addr,
-}
 
 /// Whether anything of the host's `resolv.conf` gets into the Pod's.
 pub fn needs_host(spec: &PodSpec, cluster: Option<&ClusterDns>) -> bool {
@@ -207,7 +199,7 @@ mod tests {
 
     #[test]
     fn policies() {
-        let cluster = ClusterDns { domain: "cluster.local".into(), server: Ipv4Addr::new(10, 4, 0, 1) };
+        let cluster = ClusterDns { domain: "cluster.local".into(), server: std::net::Ipv4Addr::new(10, 4, 0, 1) };
         let first = "search ns.svc.cluster.local svc.cluster.local cluster.local corp.example\nnameserver 10.4.0.1\noptions ndots:5\n";
         let config = json!({"nameservers": ["192.0.2.9", "192.0.2.1"], "searches": ["a.example", "corp.example"],
             "options": [{"name": "ndots", "value": "2"}, {"name": "edns0"}]});

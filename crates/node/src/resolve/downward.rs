@@ -7,7 +7,8 @@ use std::net::IpAddr;
 use k8s_openapi::api::core::v1::{Container, Pod, ResourceFieldSelector};
 use piecework_api::quantity::Quantity;
 
-use super::{ConfigError, resources};
+use super::ConfigError;
+use crate::pod::resources;
 use crate::pod::spec::find_container;
 
 /// Facts that the Pod object may not have yet or never has.

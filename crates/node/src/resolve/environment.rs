@@ -14,7 +14,7 @@ use super::downward::{self, NodeFacts};
 use super::expand::expand;
 use super::sources::{FileKey, Sources};
 use crate::limits::ARGUMENTS_BYTES;
-use crate::network::links::{self, Link};
+use crate::network::service_links::{self, Link};
 
 type Data = BTreeMap<String, BTreeMap<String, Vec<u8>>>;
 
@@ -40,7 +40,7 @@ pub fn environment(
         let (name, value) = entry.split_once('=').unwrap_or((entry, ""));
         list.set(name, value.to_owned())?;
     }
-    let links = links::variables(links);
+    let links = service_links::variables(links);
     let mut known: BTreeMap<String, String> = links.iter().cloned().collect();
     let mut own = BTreeSet::new();
     for source in container.env_from.iter().flatten() {

@@ -3,7 +3,6 @@
 //! In: the Pod, the image's config, the ConfigMaps and Secrets it names. Out: values, or the reason why a container cannot be made.
 //! Never: I/O; a silent omission (what is not built is refused by `supported`).
 
-pub mod awaited;
 pub mod claims;
 pub mod container;
 pub mod dns;
@@ -13,7 +12,7 @@ pub mod expand;
 pub mod mount_options;
 pub mod process;
 pub mod projected;
-pub mod resources;
+pub mod required_volumes;
 pub mod sandbox;
 pub mod sources;
 pub mod supported;

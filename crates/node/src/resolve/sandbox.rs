@@ -6,9 +6,9 @@
 use k8s_openapi::api::core::v1::{Pod, PodSpec};
 use piecework_runtime::SandboxSpec;
 
-use super::dns::{self, ClusterDns};
-use super::resources;
-use crate::network::DOMAIN;
+use super::dns;
+use crate::network::{ClusterDns, DOMAIN};
+use crate::pod::resources;
 use crate::pod::spec::{self, Policy};
 
 /// What the runtime needs to make the Pod's namespaces, network and parent cgroup. `host_resolv_conf`: the host's, as far as the Pod

@@ -14,8 +14,9 @@ use piecework_runtime::Mount;
 
 use super::projected::{Origin, downward_api, projected};
 use super::{ConfigError, Unmade};
-use super::{claims, expand, resources};
+use super::{claims, expand};
 use crate::limits::CONTAINER_FILES_BYTES;
+use crate::pod::resources;
 
 /// Mode of files of a ConfigMap or Secret when none is given.
 pub(super) const DEFAULT_FILE_MODE: i32 = 0o644;

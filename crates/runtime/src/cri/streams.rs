@@ -8,7 +8,7 @@ use http::{Request, StatusCode, Uri, header};
 use hyper_util::rt::TokioIo;
 use piecework_streaming::{
     Call, Incoming, Outgoing, Streams, TerminalSize,
-    caller::Sizes,
+    client::Sizes,
     negotiation::{SPDY, SPDY_COMMAND, STREAM_PROTOCOL_VERSION},
 };
 use tokio::{
@@ -33,7 +33,7 @@ pub async fn join(url: &str, wanted: Streams) -> Result<Process, Error> {
         stdout: call.stdout.take().map(output),
         stderr: call.stderr.take().map(output),
         terminal: call.sizes.take().map(terminal),
-        exit: Box::pin(async move { end.exit_code().await.map_err(Error::Failed) }),
+        exit: Box::pin(async move { end.exit_code().await.map_err(|error| Error::Failed(error.to_string())) }),
     })
 }
 

@@ -6,7 +6,7 @@
 use hickory_proto::op::{Message, Query, ResponseCode};
 use hickory_proto::rr::{Name, RData, Record, RecordType};
 
-use super::answer::{Answer, Zone, answer};
+use super::zone::{Answer, Zone, answer};
 use crate::limits::DNS_ALIASES;
 use crate::network::services::Services;
 

@@ -6,7 +6,7 @@
 use hickory_proto::op::{Edns, Message, MessageType, OpCode, Query, ResponseCode};
 use hickory_proto::rr::{DNSClass, Record};
 
-use super::answer::{Answer, Zone};
+use super::zone::{Answer, Zone};
 
 /// Bytes of a UDP answer for askers that say nothing (RFC 1035).
 const PLAIN_BYTES: usize = 512;

@@ -5,9 +5,9 @@
 //! Never: an answer to another machine; a cache (answers come from what the API said last).
 
 mod aliases;
-pub mod answer;
 mod message;
-mod serve;
+mod server;
 mod upstream;
+pub mod zone;
 
-pub use serve::{Server, bind};
+pub use server::{Server, bind};

@@ -1,0 +1,74 @@
+//! Runs Docker credential helpers: `docker-credential-NAME get` reads a server address on stdin and
+//! prints credentials as JSON (docker/docker-credential-helpers, "Development").
+
+use std::{
+    io,
+    process::{ExitStatus, Stdio},
+};
+
+use serde::Deserialize;
+use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt},
+    process::Command,
+};
+
+use super::client::Login;
+use crate::limits::{CREDENTIAL_HELPER_TIMEOUT, MAX_TOKEN_BYTES};
+use crate::oci::go_json;
+use crate::oci::reference::DEFAULT_REGISTRY;
+
+/// Why a helper returned no credentials. Pod authors see this, so it never quotes the output.
+#[derive(Debug, thiserror::Error)]
+pub enum HelperError {
+    #[error("has a slash in its name")]
+    Name,
+    #[error("could not be run from PATH: {0}")]
+    Io(#[from] io::Error),
+    #[error("did not finish within {} s", CREDENTIAL_HELPER_TIMEOUT.as_secs())]
+    Timeout,
+    #[error("failed ({0})")]
+    Failed(ExitStatus),
+    #[error("did not print JSON with Username and Secret")]
+    Output,
+}
+
+#[derive(Deserialize)]
+struct HelperOutput {
+    #[serde(default)]
+    username: String,
+    secret: String,
+}
+
+/// Asks `program` for the credentials of `registry`. Returns `None` if it has none.
+pub async fn get(program: &str, registry: &str) -> Result<Option<Login>, HelperError> {
+    if program.contains('/') {
+        return Err(HelperError::Name);
+    }
+    // `docker login` stores Docker Hub under its legacy address.
+    let server = if registry == DEFAULT_REGISTRY { "https://index.docker.io/v1/" } else { registry };
+    let (status, stdout) =
+        tokio::time::timeout(CREDENTIAL_HELPER_TIMEOUT, run(program, server)).await.map_err(|_| HelperError::Timeout)??;
+    if !status.success() {
+        let is_absent = stdout.trim_ascii() == b"credentials not found in native keychain";
+        return if is_absent { Ok(None) } else { Err(HelperError::Failed(status)) };
+    }
+    let HelperOutput { username, secret } = go_json::decode(&stdout, &["username", "secret"]).map_err(|_| HelperError::Output)?;
+    let username = if username == "<token>" { String::new() } else { username };
+    Ok((!secret.is_empty()).then_some((username, secret)))
+}
+
+async fn run(program: &str, server: &str) -> io::Result<(ExitStatus, Vec<u8>)> {
+    let mut command = Command::new(program);
+    // System services have no HOME, and helpers look for their configuration there.
+    command.envs(std::env::home_dir().map(|home| ("HOME", home)));
+    let mut child = command.arg("get").stdin(Stdio::piped()).stdout(Stdio::piped()).kill_on_drop(true).spawn()?;
+    if let Some(mut stdin) = child.stdin.take() {
+        // A helper may exit without reading.
+        let _ = stdin.write_all(server.as_bytes()).await;
+    }
+    let mut output = Vec::new();
+    if let Some(stdout) = child.stdout.take() {
+        stdout.take(MAX_TOKEN_BYTES).read_to_end(&mut output).await?;
+    }
+    Ok((child.wait().await?, output))
+}

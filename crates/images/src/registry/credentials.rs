@@ -1,0 +1,289 @@
+//! Registry credentials: `auths` as `docker login` leaves them in `$DOCKER_CONFIG/config.json` or `~/.docker/config.json`, and as Secrets
+//! hold them.
+//!
+//! Only the node's own file can name credential helpers; a Secret never runs a program. Secrets are
+//! not logged or printed.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt,
+    path::PathBuf,
+};
+
+use base64::Engine;
+use serde::Deserialize;
+use sha2::{Digest, Sha256};
+
+use super::credential_helper;
+use crate::limits::MAX_LOGINS;
+use crate::oci::go_json;
+use crate::oci::reference::canonical_registry;
+
+const FIELDS: &[&str] = &["auths", "credHelpers", "credsStore", "auth", "username", "password", "identitytoken"];
+
+#[derive(Deserialize, Default)]
+struct DockerConfig {
+    #[serde(default)]
+    auths: BTreeMap<String, Auth>,
+}
+
+/// The `config.json` of the user that this process runs as.
+#[derive(Deserialize, Default)]
+#[serde(default, rename_all = "camelCase")]
+struct NodeConfig {
+    auths: BTreeMap<String, Auth>,
+    cred_helpers: BTreeMap<String, String>,
+    creds_store: String,
+}
+
+impl NodeConfig {
+    fn load() -> Result<Self, String> {
+        let directory = std::env::var_os("DOCKER_CONFIG").filter(|directory| !directory.is_empty()).map(PathBuf::from);
+        // Not only `$HOME`: system services have none.
+        let Some(directory) = directory.or_else(|| std::env::home_dir().map(|home| home.join(".docker"))) else {
+            return Ok(Self::default());
+        };
+        let path = directory.join("config.json");
+        match std::fs::read(&path) {
+            // The decoder's message may quote a secret.
+            Ok(bytes) if !bytes.trim_ascii().is_empty() => {
+                go_json::decode(&bytes, FIELDS).map_err(|_| format!("{} is malformed", path.display()))
+            }
+            Err(error) if error.kind() != std::io::ErrorKind::NotFound => Err(format!("cannot read {}: {error}", path.display())),
+            _ => Ok(Self::default()),
+        }
+    }
+
+    /// Returns the helper program for `registry`. An empty `credHelpers` entry turns `credsStore` off.
+    fn find_helper(&self, registry: &str) -> Option<String> {
+        let name = self.cred_helpers.iter().find(|(key, _)| place(key).0 == registry).map_or(&self.creds_store, |(_, name)| name);
+        (!name.is_empty()).then(|| format!("docker-credential-{name}"))
+    }
+}
+
+/// The credentials to try for one image.
+pub struct ResolvedCredentials {
+    /// Users and passwords, in order. An empty user marks an OAuth 2 refresh token.
+    pub logins: Vec<(String, String)>,
+    /// Why some of the node's credentials are missing. The image may be public, so it is no error.
+    pub warning: Option<String>,
+}
+
+#[derive(Deserialize, Default)]
+struct Auth {
+    /// `user:password` in base64.
+    #[serde(default)]
+    auth: String,
+    #[serde(default)]
+    username: String,
+    #[serde(default)]
+    password: String,
+    /// What `docker login` keeps in place of the password, where the registry gave it one (Azure).
+    #[serde(default)]
+    identitytoken: String,
+}
+
+/// Credentials from any number of documents, in the order in which they were added.
+#[derive(Clone, Default, PartialEq, Eq)]
+pub struct Keyring {
+    entries: Vec<Entry>,
+}
+
+#[derive(Clone, PartialEq, Eq)]
+struct Entry {
+    /// May hold `*` within a part between dots.
+    host: String,
+    /// Beginning of the repository's path; "" for all of the registry.
+    path: String,
+    user: String,
+    password: String,
+}
+
+impl fmt::Debug for Keyring {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Keyring({} entries)", self.entries.len())
+    }
+}
+
+impl Keyring {
+    /// Returns this keyring's credentials for an image, then those of the node's credential helper,
+    /// then the node's `auths`. Nothing is cached, so a helper can renew short-lived credentials.
+    pub async fn resolve(&self, registry: &str, repository: &str) -> ResolvedCredentials {
+        let (config, mut warning) = match NodeConfig::load() {
+            Ok(config) => (config, None),
+            Err(warning) => (NodeConfig::default(), Some(warning)),
+        };
+        let mut logins = self.candidates(registry, repository);
+        if let Some(program) = config.find_helper(registry) {
+            match credential_helper::get(&program, registry).await {
+                Ok(login) => logins.extend(login),
+                Err(error) => warning = Some(format!("the credential helper {program} {error}")),
+            }
+        }
+        let mut stored = Keyring::default();
+        stored.add(config.auths);
+        logins.extend(stored.candidates(registry, repository));
+        let mut seen = BTreeSet::new();
+        logins.retain(|login| seen.insert(login.clone()));
+        ResolvedCredentials { logins, warning }
+    }
+
+    /// `{"auths": {…}}`: `.dockerconfigjson` of a Secret of type `kubernetes.io/dockerconfigjson`.
+    pub fn add_config(&mut self, bytes: &[u8]) -> Result<(), serde_json::Error> {
+        let config: DockerConfig = go_json::decode(bytes, FIELDS)?;
+        self.add(config.auths);
+        Ok(())
+    }
+
+    /// Without `auths` around it: `.dockercfg` of a Secret of type `kubernetes.io/dockercfg`.
+    pub fn add_legacy(&mut self, bytes: &[u8]) -> Result<(), serde_json::Error> {
+        let auths = go_json::decode(bytes, FIELDS)?;
+        self.add(auths);
+        Ok(())
+    }
+
+    fn add(&mut self, auths: BTreeMap<String, Auth>) {
+        for (key, auth) in auths {
+            let refresh_token = (!auth.identitytoken.is_empty()).then(|| (String::new(), auth.identitytoken.clone()));
+            for (user, password) in auth.pair().into_iter().chain(refresh_token) {
+                let (host, path) = place(&key);
+                self.entries.push(Entry { host, path, user, password });
+            }
+        }
+    }
+
+    /// What to try for an image, the most specific first; each pair once, [`MAX_LOGINS`] at most. Empty: nobody is known there.
+    pub fn candidates(&self, registry: &str, repository: &str) -> Vec<(String, String)> {
+        let mut found: Vec<&Entry> = self.entries.iter().filter(|entry| entry.matches(registry, repository)).collect();
+        // Stable: among equally specific ones the order of the documents stays.
+        found.sort_by_key(|entry| (entry.host.contains('*'), std::cmp::Reverse(entry.path.len())));
+        let mut pairs = Vec::new();
+        for entry in found {
+            let pair = (entry.user.clone(), entry.password.clone());
+            if pairs.len() < MAX_LOGINS && !pairs.contains(&pair) {
+                pairs.push(pair);
+            }
+        }
+        pairs
+    }
+
+    /// Tells keyrings apart without telling what is in them.
+    pub(crate) fn fingerprint(&self) -> String {
+        let mut digest = Sha256::new();
+        for entry in &self.entries {
+            for text in [&entry.host, &entry.path, &entry.user, &entry.password] {
+                digest.update((text.len() as u64).to_be_bytes());
+                digest.update(text.as_bytes());
+            }
+        }
+        hex::encode(digest.finalize())
+    }
+}
+
+impl Auth {
+    fn pair(self) -> Option<(String, String)> {
+        if self.auth.is_empty() {
+            return (!self.username.is_empty()).then_some((self.username, self.password));
+        }
+        // As upstream, with or without padding and line ends.
+        let text: String = self.auth.split_ascii_whitespace().collect();
+        let decoded = base64::engine::general_purpose::STANDARD_NO_PAD.decode(text.trim_end_matches('=')).ok()?;
+        let (user, password) = std::str::from_utf8(&decoded).ok()?.split_once(':')?;
+        let password = password.trim_end_matches('\0');
+        Some((user.to_string(), if password.is_empty() { self.identitytoken } else { password.to_string() }))
+    }
+}
+
+impl Entry {
+    fn matches(&self, registry: &str, repository: &str) -> bool {
+        let under = self.path.is_empty()
+            || repository.strip_prefix(self.path.as_str()).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'));
+        let (own, other): (Vec<&str>, Vec<&str>) = (self.host.split('.').collect(), registry.split('.').collect());
+        under && own.len() == other.len() && own.iter().zip(other).all(|(pattern, part)| part_matches(pattern, part))
+    }
+}
+
+/// `*` stands for any text within one part of a host name.
+fn part_matches(pattern: &str, text: &str) -> bool {
+    let Some((first, others)) = pattern.split_once('*') else { return pattern == text };
+    let (between, last) = others.rsplit_once('*').unwrap_or(("", others));
+    let inner = text.strip_prefix(first).and_then(|rest| rest.strip_suffix(last));
+    // The earliest place of each piece leaves the most for the next, so none has to be tried again.
+    inner.and_then(|inner| between.split('*').try_fold(inner, |rest, piece| Some(rest.split_once(piece)?.1))).is_some()
+}
+
+/// Host and path of a key, which may be a URL, and may name the API's version.
+fn place(key: &str) -> (String, String) {
+    let key = key.strip_prefix("https://").or_else(|| key.strip_prefix("http://")).unwrap_or(key);
+    let (host, path) = key.split_once('/').unwrap_or((key, ""));
+    let path = path.trim_matches('/');
+    let below = |version: &str| path.strip_prefix(version).filter(|rest| rest.is_empty() || rest.starts_with('/'));
+    let path = below("v1").or_else(|| below("v2")).unwrap_or(path).trim_matches('/');
+    // Docker Hub keeps its credentials under its old address.
+    (canonical_registry(host).to_string(), path.to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+
+    #[test]
+    fn stars_stand_for_any_text() {
+        let (stars, almost) = ("*".repeat(500_000), "a*".repeat(40) + "b*");
+        for (pattern, text, expected) in [
+            ("*", "", true),
+            ("eu-*", "eu-west", true),
+            ("*-west", "eu-east", false),
+            ("a*a", "a", false),
+            ("a*b*c*d", "acbcd", true),
+            ("a*b*c*d", "acbd", false),
+            (&stars, "docker", true),
+            (&almost, &"a".repeat(60), false),
+        ] {
+            assert_eq!(part_matches(pattern, text), expected, "{pattern:.20} {text}");
+        }
+    }
+
+    #[test]
+    fn the_most_specific_is_tried_first() {
+        let mut keyring = Keyring::default();
+        keyring
+            .add_config(
+                br#"{"auths":{"https://index.docker.io/v1/":{"auth":"YTpi"},"r.example:5000":{"auth":"YzpkOmU="},"empty.example":{},
+                "*.corp.example":{"username":"wide","password":"w"},"eu.corp.example/team":{"username":"team","password":"t"},
+                "eu.corp.example":{"username":"all","password":"a"}}}"#,
+            )
+            .unwrap();
+        keyring
+            .add_legacy(
+                br#"{"old.example":{"Username":"o","Password":"p","auth":null},"r.example:5000":{"auth":"YzpkOmU="},
+                "bare.example":{"auth":"Yzpk\nOmU"},"token.example":{"auth":"MDAwMDo=","identitytoken":"eyJ"},
+                "https://api.example/v2/":{"auth":"YTpi"},"api.example/v2ray":{"auth":"YzpkOmU="}}"#,
+            )
+            .unwrap();
+        let users = |registry: &str, repository: &str| -> Vec<String> {
+            keyring.candidates(registry, repository).into_iter().map(|(user, password)| format!("{user}/{password}")).collect()
+        };
+        for (registry, repository, expected) in [
+            ("docker.io", "library/perl", &["a/b"][..]),
+            ("r.example:5000", "x", &["c/d:e"]),
+            ("r.example", "x", &[]),
+            ("empty.example", "x", &[]),
+            ("old.example", "x", &["o/p"]),
+            ("bare.example", "x", &["c/d:e"]),
+            ("token.example", "x", &["0000/eyJ", "/eyJ"]),
+            ("api.example", "v2ray/app", &["c/d:e", "a/b"]),
+            ("api.example", "ray/app", &["a/b"]),
+            ("eu.corp.example", "team/app", &["team/t", "all/a", "wide/w"]),
+            ("eu.corp.example", "teams/app", &["all/a", "wide/w"]),
+            ("us.corp.example", "team", &["wide/w"]),
+            ("a.b.corp.example", "team", &[]),
+        ] {
+            assert_eq!(users(registry, repository), expected, "{registry}/{repository}");
+        }
+        assert!(Keyring::default().add_config(b"not json").is_err());
+        assert!(!format!("{keyring:?}").contains("wide"));
+        assert_ne!(keyring.fingerprint(), Keyring::default().fingerprint());
+    }
+}

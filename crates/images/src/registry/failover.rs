@@ -1,0 +1,153 @@
+//! Tries each request of a pull against every endpoint and every set of credentials.
+//!
+//! Failover is per request, as in containerd, so a mirror may hold only some of an image's blobs.
+
+use std::sync::{
+    Arc,
+    atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed},
+};
+
+use tokio::sync::OnceCell;
+
+use super::client::Repository;
+use super::config::{Endpoint, Role};
+use super::credentials::Keyring;
+use super::hosts_file::Capability;
+use super::transport::Transport;
+use crate::Error;
+use crate::oci::reference::Reference;
+
+/// The endpoints of one pull.
+pub struct Failover<'a> {
+    reference: &'a Reference,
+    pull_secrets: &'a Keyring,
+    sources: Vec<Source>,
+}
+
+struct Source {
+    endpoint: Arc<Endpoint>,
+    /// Created on first use, so that an unused endpoint runs no credential helper.
+    clients: OnceCell<Clients>,
+    /// An endpoint that has failed is tried last, so that its timeout is paid once.
+    has_failed: AtomicBool,
+}
+
+struct Clients {
+    /// One for each set of credentials, including none.
+    repositories: Vec<Arc<Repository>>,
+    /// The index of the last one that was accepted.
+    accepted: AtomicUsize,
+    /// Why some of the node's credentials are missing.
+    warning: Option<String>,
+}
+
+impl<'a> Failover<'a> {
+    pub fn new(reference: &'a Reference, pull_secrets: &'a Keyring, endpoints: Vec<Endpoint>) -> Self {
+        let to_source = |endpoint| Source { endpoint: Arc::new(endpoint), clients: OnceCell::new(), has_failed: AtomicBool::new(false) };
+        Self { reference, pull_secrets, sources: endpoints.into_iter().map(to_source).collect() }
+    }
+
+    /// Whether tags and content may have to come from different endpoints.
+    pub fn has_split_capabilities(&self) -> bool {
+        self.sources.iter().any(|source| source.endpoint.can(Capability::Pull) != source.endpoint.can(Capability::Resolve))
+    }
+
+    /// Returns the first success of `request` among the endpoints with `capability`.
+    ///
+    /// # Errors
+    /// The registry's own error, with those of its mirrors appended.
+    pub async fn run<T, F>(&self, capability: Capability, request: impl Fn(Arc<Repository>) -> F) -> Result<T, Error>
+    where
+        F: Future<Output = Result<T, Error>>,
+    {
+        let mut sources: Vec<&Source> = self.sources.iter().filter(|source| source.endpoint.can(capability)).collect();
+        sources.sort_by_key(|source| source.has_failed.load(Relaxed));
+        let mut failures = Vec::new();
+        for source in sources {
+            let result = match source.clients.get_or_try_init(|| self.create_clients(&source.endpoint)).await {
+                Ok(clients) => clients.run(&request).await,
+                Err(error) => Err(self.to_pull_error(error.to_string())),
+            };
+            match result {
+                // Another endpoint does not help with a failing disk.
+                Ok(_) | Err(Error::Io { .. }) => return result,
+                Err(error) => {
+                    tracing::debug!(host = source.endpoint.host, %error, "a registry endpoint failed");
+                    source.has_failed.store(true, Relaxed);
+                    failures.push((&source.endpoint, error));
+                }
+            }
+        }
+        failures.sort_by_key(|(endpoint, _)| endpoint.role == Role::Server);
+        let Some((_, mut last)) = failures.pop() else {
+            let name = format!("{capability:?}").to_lowercase();
+            return Err(self.to_pull_error(format!("no host in the registry's hosts.toml has the capability {name:?}")));
+        };
+        for (endpoint, error) in failures {
+            let reason = match error {
+                Error::Pull { message, .. } | Error::Denied { message, .. } => message,
+                other => other.to_string(),
+            };
+            append(&mut last, &format!("also tried {}: {reason}", endpoint.host));
+        }
+        Err(last)
+    }
+
+    fn to_pull_error(&self, message: String) -> Error {
+        Error::Pull { reference: self.reference.to_string(), message }
+    }
+
+    async fn create_clients(&self, endpoint: &Arc<Endpoint>) -> Result<Clients, Error> {
+        let Reference { registry, repository, .. } = self.reference;
+        let transport = Arc::new(Transport::new(endpoint)?);
+        let own = self.pull_secrets.resolve(&endpoint.host, repository).await;
+        let mut warning = own.warning;
+        // Kubernetes offers a Pod's secrets for a registry to all hosts of its hosts.toml. The
+        // node's credentials go only to the server that stands in for the registry.
+        let inherited = match endpoint.role {
+            _ if endpoint.host == *registry => Vec::new(),
+            Role::FlagMirror => Vec::new(),
+            Role::HostsFileMirror => self.pull_secrets.candidates(registry, repository),
+            Role::Server => {
+                let found = self.pull_secrets.resolve(registry, repository).await;
+                warning = warning.or(found.warning);
+                found.logins
+            }
+        };
+        // Anonymous access is tried too: expired credentials must not block public images.
+        let logins = own.logins.into_iter().map(Some).chain([None]).chain(inherited.into_iter().map(Some));
+        let repositories = logins.map(|login| Arc::new(Repository::new(endpoint.clone(), transport.clone(), repository, login))).collect();
+        Ok(Clients { repositories, accepted: AtomicUsize::new(0), warning })
+    }
+}
+
+impl Clients {
+    async fn run<T, F>(&self, request: &impl Fn(Arc<Repository>) -> F) -> Result<T, Error>
+    where
+        F: Future<Output = Result<T, Error>>,
+    {
+        let mut index = self.accepted.load(Relaxed);
+        loop {
+            match request(self.repositories[index].clone()).await {
+                Ok(value) => {
+                    self.accepted.store(index, Relaxed);
+                    return Ok(value);
+                }
+                Err(Error::Denied { .. }) if index + 1 < self.repositories.len() => index += 1,
+                Err(mut error) => {
+                    if let Some(warning) = &self.warning {
+                        append(&mut error, warning);
+                    }
+                    return Err(error);
+                }
+            }
+        }
+    }
+}
+
+fn append(error: &mut Error, note: &str) {
+    if let Error::Pull { message, .. } | Error::Denied { message, .. } | Error::Invalid(message) = error {
+        message.push_str("; ");
+        message.push_str(note);
+    }
+}

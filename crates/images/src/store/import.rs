@@ -1,0 +1,193 @@
+//! Imports OCI layouts and Docker archives, from a directory or a tar file (plain, gzip or zstd).
+//!
+//! Every path that an archive names is resolved beneath its root.
+
+use super::content::{Adding, Content};
+use super::layout::{self, EntryName, LayoutImage, open_blob, open_file, read_blob, read_limited};
+use crate::layers::compression::decompress;
+use crate::layers::confined_dir::{Beneath, explain};
+use crate::layers::unpack::{Purpose, unpack};
+use crate::limits::{self, UnpackLimits};
+use crate::oci::document::{
+    Descriptor, DockerImage, Document, Index, MEDIA_CONFIG, MEDIA_LAYER_TAR, MEDIA_MANIFEST, Manifest, parse_configuration, parse_document,
+};
+use crate::oci::go_json;
+use crate::oci::reference::Reference;
+use crate::{Error, Image};
+use rustix::io::Errno;
+use std::{collections::BTreeSet, fs::File, path::Path};
+
+/// How imported images are named.
+#[derive(Debug, Clone)]
+pub enum Naming {
+    /// By the names in the archive. A bare tag gets the archive's file name as its repository.
+    FromArchive,
+    /// By this reference. The archive must hold exactly one image.
+    Reference(String),
+    /// By the names in the archive, with this repository for bare tags and unnamed images.
+    BaseName(String),
+}
+
+/// Imports the images at `path`; `-` is standard input.
+pub fn import(content: &Content, path: &Path, naming: &Naming, limits: UnpackLimits) -> Result<Vec<Image>, Error> {
+    match naming {
+        Naming::FromArchive => {}
+        Naming::Reference(name) => drop(Reference::parse(name)?),
+        Naming::BaseName(name) => drop(Reference::parse(&format!("{name}:TAG"))?),
+    }
+    let failed = |error| Error::io(format!("open {}", path.display()), error);
+    let file = if path == Path::new("-") { duplicate_stdin() } else { File::open(path) }.map_err(failed)?;
+    let metadata = file.metadata().map_err(failed)?;
+    let adding = content.adding()?;
+    let import_directory = |directory: &Path| Importer { content, adding: &adding, root: Beneath::open(directory)?, path, naming }.run();
+    if metadata.is_dir() {
+        return import_directory(path);
+    }
+    let spool = content.temporary_directory()?;
+    let plain = decompress(file).map_err(|e| Error::io(format!("read {}", path.display()), e))?;
+    // It holds whole images, and often without compression: what is no larger than the file is no bomb.
+    let whole = UnpackLimits { bytes: limits.bytes.max(metadata.len()), ..limits };
+    unpack(plain, spool.path(), Purpose::Plain, &[], whole).map_err(|e| match e {
+        Error::Invalid(message) => Error::Invalid(format!("{}: {message}", path.display())),
+        other => other,
+    })?;
+    import_directory(spool.path())
+}
+
+fn duplicate_stdin() -> std::io::Result<File> {
+    std::os::fd::AsFd::as_fd(&std::io::stdin()).try_clone_to_owned().map(File::from)
+}
+
+struct Importer<'a> {
+    content: &'a Content,
+    adding: &'a Adding,
+    root: Beneath,
+    /// The path that the user gave.
+    path: &'a Path,
+    naming: &'a Naming,
+}
+
+impl Importer<'_> {
+    fn run(&self) -> Result<Vec<Image>, Error> {
+        let path = self.path.display();
+        let docker = self
+            .read_optional("manifest.json")?
+            .map(|bytes| go_json::decode::<Vec<DockerImage>>(&bytes, &["Config", "RepoTags", "Layers"]));
+        match (self.read_optional("index.json")?, docker) {
+            (Some(bytes), docker) => match parse_document(&bytes)? {
+                Document::Index(index) => self.import_layout(&index, &docker.and_then(Result::ok).unwrap_or_default()),
+                Document::Manifest(_) => Err(Error::Invalid(format!("{path}: index.json is not an image index"))),
+            },
+            (None, Some(Ok(images))) => self.import_docker(images),
+            (None, Some(Err(error))) => Err(Error::Invalid(format!("{path}: manifest.json is malformed: {error}"))),
+            (None, None) => {
+                Err(Error::Invalid(format!("{path} is neither an OCI layout (no index.json) nor a docker archive (no manifest.json)")))
+            }
+        }
+    }
+
+    /// `docker`: the `manifest.json` of an archive in both formats, which may have the full names.
+    fn import_layout(&self, index: &Index, docker: &[DockerImage]) -> Result<Vec<Image>, Error> {
+        let found = layout::find_images(&self.root, index)?;
+        let count = found.iter().map(|image| &image.descriptor.digest).collect::<BTreeSet<_>>().len();
+        self.check_count(count)?;
+        let mut named: Vec<(&LayoutImage, Vec<String>)> = Vec::new();
+        for image in &found {
+            let config = layout::blob_path(&image.manifest.config.digest);
+            let saved = docker.iter().filter(|saved| saved.config == config || (count == 1 && docker.len() == 1));
+            let repo_tags: Vec<String> = saved.flat_map(|saved| saved.repo_tags.clone()).collect();
+            let given = match &image.name {
+                Some(EntryName::Reference(name)) => vec![name.clone()],
+                Some(EntryName::Tag(tag)) if repo_tags.is_empty() => vec![format!("{}:{}", self.base_name(), tag.replace('+', "_"))],
+                _ => repo_tags,
+            };
+            let names = self.choose_names(&given, &image.digest)?;
+            // Two spellings of one name: the later entry wins here too.
+            named.iter_mut().for_each(|(_, earlier)| earlier.retain(|name| !names.contains(name)));
+            match named.iter_mut().find(|(other, _)| other.digest == image.digest) {
+                Some((_, earlier)) => earlier.extend(names),
+                None => named.push((image, names)),
+            }
+        }
+        named.iter().filter(|(_, names)| !names.is_empty()).map(|(image, names)| self.copy_image(image, names)).collect()
+    }
+
+    fn copy_image(&self, image: &LayoutImage, names: &[String]) -> Result<Image, Error> {
+        let manifest = &image.manifest;
+        parse_configuration(&read_blob(&self.root, &manifest.config, limits::MAX_CONFIG_BYTES)?, manifest.layers.len())?;
+        for blob in [&image.descriptor, &manifest.config].into_iter().chain(&manifest.layers) {
+            // A layout may omit the layers of a base image that the store already has.
+            if !self.content.has_blob(&blob.digest, blob.size)? {
+                self.content.add_blob(&mut open_blob(&self.root, blob)?, Some((&blob.digest, blob.size)))?;
+            }
+        }
+        self.content.complete(self.adding, &image.descriptor.digest, &image.digest, names, false)
+    }
+
+    fn import_docker(&self, mut archive: Vec<DockerImage>) -> Result<Vec<Image>, Error> {
+        if archive.iter().any(|image| !image.repo_tags.is_empty()) {
+            archive.retain(|image| !image.repo_tags.is_empty());
+        }
+        self.check_count(archive.iter().map(|image| &image.config).collect::<BTreeSet<_>>().len())?;
+        let mut images = Vec::new();
+        for image in &archive {
+            // Reject a missing or invalid name before copying any layer.
+            self.choose_names(&image.repo_tags, &crate::oci::digest::compute(b"", None))?;
+            let configuration = read_limited(open_file(&self.root, &image.config)?, limits::MAX_CONFIG_BYTES, &image.config)?;
+            parse_configuration(&configuration, image.layers.len())?;
+            let describe =
+                |media_type: &str, (digest, size)| Descriptor { media_type: media_type.into(), digest, size, ..Descriptor::default() };
+            let config = describe(MEDIA_CONFIG, self.content.add_blob(&mut configuration.as_slice(), None)?);
+            let mut layers = Vec::new();
+            for layer in &image.layers {
+                layers.push(describe(MEDIA_LAYER_TAR, self.content.add_blob(&mut open_file(&self.root, layer)?, None)?));
+            }
+            let manifest = Manifest { schema_version: 2, media_type: MEDIA_MANIFEST.into(), config, layers };
+            let bytes = serde_json::to_vec(&manifest).map_err(|e| Error::io("write a manifest", e.into()))?;
+            let (digest, _) = self.content.add_blob(&mut bytes.as_slice(), None)?;
+            images.push(self.content.complete(self.adding, &digest, &digest, &self.choose_names(&image.repo_tags, &digest)?, false)?);
+        }
+        Ok(images)
+    }
+
+    fn check_count(&self, count: usize) -> Result<(), Error> {
+        if matches!(self.naming, Naming::Reference(_)) && count != 1 {
+            let path = self.path.display();
+            return Err(Error::Invalid(format!("{path} holds {count} images; --name needs exactly one, use --base-name to import all")));
+        }
+        Ok(())
+    }
+
+    /// Returns the normalised references of an image that the archive calls `given`.
+    fn choose_names(&self, given: &[String], digest: &str) -> Result<Vec<String>, Error> {
+        let names = match (self.naming, given) {
+            (Naming::Reference(name), _) => vec![name.clone()],
+            (Naming::BaseName(base), []) => vec![format!("{base}@{digest}")],
+            (Naming::FromArchive, []) => {
+                let path = self.path.display();
+                return Err(Error::Invalid(format!("{path} does not say what its image is called; give it a name with --name")));
+            }
+            _ => given.to_vec(),
+        };
+        names.iter().map(|name| Ok(Reference::parse(name)?.to_string())).collect()
+    }
+
+    /// Returns the repository for bare tags. oras and skopeo call such an image `PATH:TAG`.
+    fn base_name(&self) -> String {
+        if let Naming::BaseName(name) = self.naming {
+            return name.clone();
+        }
+        let file_name = self.path.file_name().unwrap_or_default().to_string_lossy().to_lowercase();
+        let stem =
+            [".gz", ".zst", ".tgz", ".tar"].iter().fold(file_name.as_str(), |name, suffix| name.strip_suffix(suffix).unwrap_or(name));
+        if Reference::parse(&format!("{stem}:TAG")).is_ok() { stem } else { "import" }.to_owned()
+    }
+
+    fn read_optional(&self, path: &str) -> Result<Option<Vec<u8>>, Error> {
+        match self.root.file(Path::new(path)) {
+            Ok(file) => read_limited(file, limits::MAX_MANIFEST_BYTES, path).map(Some),
+            Err(Errno::NOENT) => Ok(None),
+            Err(error) => Err(explain(Path::new(path), "open", error)),
+        }
+    }
+}

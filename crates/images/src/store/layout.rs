@@ -1,0 +1,163 @@
+//! Finds the images of an OCI layout (OCI image specification 1.1, "Image Layout").
+//!
+//! Tools use `index.json` as a log: besides current images it lists superseded ones, the children
+//! of indexes, signatures and SBOMs. As with `ctr images import`, the last entry of a name wins
+//! and unnamed entries beside named ones are ignored.
+
+use std::{
+    collections::BTreeSet,
+    io::{Cursor, Read},
+    path::Path,
+};
+
+use rustix::io::Errno;
+
+use crate::Error;
+use crate::layers::confined_dir::{Beneath, explain};
+use crate::limits::{MAX_INDEX_DEPTH, MAX_MANIFEST_BYTES};
+use crate::oci::document::{ANNOTATION_NAME, Descriptor, Document, Index, Manifest, architecture, choose_platform, parse_document};
+use oci_spec::image::ANNOTATION_REF_NAME;
+
+/// The name in the annotations of an entry.
+#[derive(PartialEq, Eq)]
+pub enum EntryName {
+    Reference(String),
+    /// A tag without a repository, as oras and skopeo write it.
+    Tag(String),
+}
+
+/// An entry of `index.json` that is a container image for this host.
+pub struct LayoutImage {
+    pub name: Option<EntryName>,
+    /// The entry's digest, of an index or a manifest.
+    pub digest: String,
+    /// The descriptor of `manifest`.
+    pub descriptor: Descriptor,
+    pub manifest: Box<Manifest>,
+}
+
+/// Returns the named images in file order or, if there are none, the unnamed ones.
+///
+/// # Errors
+/// If the layout has no image for this host, or a manifest that matters is missing or malformed.
+pub fn find_images(layout: &Beneath, index: &Index) -> Result<Vec<LayoutImage>, Error> {
+    // A sole entry is imported for any platform; binfmt_misc may be able to run it.
+    let rank = |entry: &Descriptor| match &entry.platform {
+        Some(platform) if index.manifests.len() > 1 => platform.rank(architecture()),
+        _ => Some(0),
+    };
+    let mut entries: Vec<&Descriptor> =
+        index.manifests.iter().rev().filter(|entry| !entry.is_attestation() && rank(entry).is_some()).collect();
+    entries.sort_by_key(|entry| rank(entry));
+    let mut scan = Scan { layout, children: BTreeSet::new(), skipped: choose_platform(index, architecture()).err() };
+    let mut images: Vec<LayoutImage> = Vec::new();
+    for entry in entries.iter().filter(|entry| name_of(entry).is_some()) {
+        if !images.iter().any(|image| image.name == name_of(entry)) {
+            images.extend(scan.resolve(entry)?);
+        }
+    }
+    if images.is_empty() {
+        let mut unnamed = Vec::new();
+        for entry in entries.iter().filter(|entry| name_of(entry).is_none()) {
+            unnamed.extend(scan.resolve(entry)?.map(|image| (rank(entry), image)));
+        }
+        unnamed.retain(|(_, image)| !scan.children.contains(&image.digest));
+        let best = unnamed.first().map(|(rank, _)| *rank);
+        images.extend(unnamed.into_iter().filter(|(rank, _)| Some(*rank) == best).map(|(_, image)| image));
+    }
+    if images.is_empty() {
+        return Err(scan.skipped.unwrap_or_else(|| Error::Invalid("the layout has no image".into())));
+    }
+    images.reverse();
+    Ok(images)
+}
+
+fn name_of(entry: &Descriptor) -> Option<EntryName> {
+    let annotation = |key: &str| entry.annotations.get(key).filter(|name| !name.is_empty()).cloned();
+    match (annotation(ANNOTATION_NAME), annotation(ANNOTATION_REF_NAME)) {
+        (None, Some(tag)) if !tag.contains(['/', ':']) => Some(EntryName::Tag(tag)),
+        (name, ref_name) => name.or(ref_name).map(EntryName::Reference),
+    }
+}
+
+struct Scan<'a> {
+    layout: &'a Beneath,
+    /// The digests that the indexes read so far contain.
+    children: BTreeSet<String>,
+    /// Why the last skipped entry is not an image for this host.
+    skipped: Option<Error>,
+}
+
+impl Scan<'_> {
+    /// Follows `entry` to this host's manifest. Returns `None` for artifacts and other platforms.
+    fn resolve(&mut self, entry: &Descriptor) -> Result<Option<LayoutImage>, Error> {
+        let mut descriptor = entry.clone();
+        for _ in 0..=MAX_INDEX_DEPTH {
+            if !descriptor.is_manifest_or_index() {
+                return Ok(None);
+            }
+            let child = match parse_document(&read_blob(self.layout, &descriptor, MAX_MANIFEST_BYTES)?)? {
+                Document::Index(index) => {
+                    self.children.extend(index.manifests.iter().map(|child| child.digest.clone()));
+                    choose_platform(&index, architecture()).cloned()
+                }
+                Document::Manifest(manifest) => match manifest.ensure_image() {
+                    Ok(()) => return Ok(Some(LayoutImage { name: name_of(entry), digest: entry.digest.clone(), descriptor, manifest })),
+                    Err(reason) => Err(reason),
+                },
+            };
+            match child {
+                Ok(child) => descriptor = child,
+                Err(reason) => {
+                    if let Some(EntryName::Reference(name) | EntryName::Tag(name)) = name_of(entry) {
+                        tracing::warn!(name, %reason, "skipping an entry of the layout");
+                    }
+                    self.skipped = Some(reason);
+                    return Ok(None);
+                }
+            }
+        }
+        Err(Error::Invalid("the layout's indexes are nested too deeply".into()))
+    }
+}
+
+/// Returns the path of a blob within a layout.
+pub fn blob_path(digest: &str) -> String {
+    format!("blobs/{}", digest.replace(':', "/"))
+}
+
+/// Opens a blob, which may be embedded in its descriptor. The caller verifies its digest.
+pub fn open_blob(layout: &Beneath, descriptor: &Descriptor) -> Result<Box<dyn Read>, Error> {
+    match descriptor.decode_data() {
+        Some(bytes) => Ok(Box::new(Cursor::new(bytes))),
+        None => Ok(Box::new(open_file(layout, &blob_path(&descriptor.digest))?)),
+    }
+}
+
+/// Opens a file that the layout or archive must have.
+pub fn open_file(layout: &Beneath, path: &str) -> Result<std::fs::File, Error> {
+    layout.file(Path::new(path)).map_err(|error| match error {
+        Errno::NOENT => Error::Invalid(format!("the layout lacks {path}")),
+        other => explain(Path::new(path), "open", other),
+    })
+}
+
+/// Reads and verifies a blob of at most `limit` bytes.
+pub fn read_blob(layout: &Beneath, descriptor: &Descriptor, limit: u64) -> Result<Vec<u8>, Error> {
+    let bytes = read_limited(open_blob(layout, descriptor)?, limit, &descriptor.digest)?;
+    let actual = crate::oci::digest::compute(&bytes, Some(&descriptor.digest));
+    if actual != descriptor.digest {
+        return Err(Error::Invalid(format!("digest mismatch: the layout's blob {} is {actual}", descriptor.digest)));
+    }
+    Ok(bytes)
+}
+
+/// Reads `source` to its end, and fails beyond `limit` bytes.
+pub fn read_limited(source: impl Read, limit: u64, name: &str) -> Result<Vec<u8>, Error> {
+    let mut bytes = Vec::new();
+    source.take(limit + 1).read_to_end(&mut bytes).map_err(|error| Error::io(format!("read {name}"), error))?;
+    if bytes.len() as u64 > limit {
+        return Err(Error::Invalid(format!("{name} has more than {limit} bytes")));
+    }
+    Ok(bytes)
+}

@@ -1,0 +1,172 @@
+//! Registries that want a token, send elsewhere, or never stop talking.
+
+use super::builder::*;
+use super::failures::keyring;
+use super::registry::{BASIC, push, start_with};
+use crate::registry::credentials::Keyring;
+use crate::{Error, ImageStore};
+use std::{
+    io::{BufRead, BufReader, Read, Write},
+    net::{TcpListener, TcpStream},
+    path::Path,
+    sync::{Arc, Mutex},
+};
+
+pub(super) const ROBOT: &str = r#"{"username": "robot", "password": "secret"}"#;
+
+/// `answer` gets the path with its query (then a space and the body, if any), and the header `Authorization`. Out: the address.
+pub(super) fn serve(mut answer: impl FnMut(&str, Option<&str>, &mut TcpStream) + Send + 'static) -> String {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = listener.local_addr().unwrap().to_string();
+    std::thread::spawn(move || {
+        for mut stream in listener.incoming().map_while(Result::ok) {
+            let mut reader = BufReader::new(&stream);
+            let head: Vec<String> = reader.by_ref().lines().map_while(Result::ok).take_while(|line| !line.is_empty()).collect();
+            let Some(path) = head.first().and_then(|line| line.split(' ').nth(1)) else { continue };
+            let length = head.iter().find_map(|line| line.strip_prefix("content-length: ")?.parse().ok()).unwrap_or(0);
+            let body = std::io::read_to_string(reader.take(length)).unwrap();
+            answer(format!("{path} {body}").trim_end(), head.iter().find_map(|line| line.strip_prefix("authorization: ")), &mut stream);
+        }
+    });
+    address
+}
+
+/// `head`: the status, and perhaps headers on further lines.
+pub(super) fn reply(stream: &mut TcpStream, head: &str, body: &[u8]) {
+    let _ = write!(stream, "HTTP/1.1 {head}\r\nContent-Length: {}\r\nConnection: close\r\n\r\n", body.len());
+    let _ = stream.write_all(body);
+}
+
+/// `name`: anything that ends with a digest.
+pub(super) fn blob(layout: &Path, name: &str) -> Vec<u8> {
+    std::fs::read(layout.join("blobs/sha256").join(name.rsplit(':').next().unwrap())).unwrap()
+}
+
+pub(super) fn challenge(tokens: &str) -> String {
+    format!("401 Unauthorized\r\nWWW-Authenticate: Bearer realm=\"http://{tokens}/token\"")
+}
+
+/// Its "silly" authentication makes real challenges, and takes any token.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "requires docker-registry"]
+async fn a_real_registry_sends_for_a_token() {
+    let (asked, questions) = std::sync::mpsc::channel();
+    let tokens = serve(move |path, login, stream| {
+        asked.send(path.to_owned()).unwrap();
+        match login {
+            Some(BASIC) => reply(stream, "200 OK", br#"{"access_token": "t", "expires_in": 60}"#),
+            _ => reply(stream, "400 Bad Request", br#"{"details": "incorrect username or password"}"#),
+        }
+    });
+    let registry = start_with(&format!("auth:\n  silly:\n    realm: http://{tokens}/token\n    service: here\n"));
+    let work = tempfile::tempdir().unwrap();
+    let source = work.path().join("l");
+    let manifest = layout(&source, None, &[layer(&[file("etc/one", "1")])], Compression::Gzip);
+    push(&registry.address, "team/app", "1", &source, &manifest);
+    let (store, reference) = (ImageStore::open(&work.path().join("store")).unwrap(), format!("{}/team/app:1", registry.address));
+    store.pull_with(&reference, keyring(&registry.address, ROBOT)).await.unwrap();
+    assert_eq!(questions.try_iter().collect::<Vec<_>>(), ["/token?scope=repository%3Ateam%2Fapp%3Apull&service=here"]);
+    // That the image is here by now gives nobody a right to it.
+    assert!(matches!(store.pull_with(&reference, Keyring::default()).await, Err(Error::Denied { .. })));
+}
+
+/// As Docker Hub does it: a token for anybody, and blobs from somewhere else. Here each token is good for one request.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn tokens_are_renewed_and_shown_to_nobody_else() {
+    let work = tempfile::tempdir().unwrap();
+    let source = work.path().join("l");
+    let manifest = layout(&source, None, &[layer(&[file("etc/one", "1")])], Compression::Gzip);
+    let manifest = blob(&source, &manifest);
+    let storage = serve(move |path, login, stream| match login {
+        Some(_) => reply(stream, "400 Bad Request", b""),
+        None if path.starts_with("/again") => reply(stream, "200 OK", &blob(&source, path)),
+        None => reply(stream, &format!("302 Found\r\nLocation: /again{path}"), b""),
+    });
+    let valid: Arc<Mutex<Option<String>>> = Arc::default();
+    let (issued, mut number) = (valid.clone(), 0);
+    let tokens = serve(move |path, _, stream| {
+        number += 1;
+        *issued.lock().unwrap() = path.ends_with("scope=repository%3Aa%3Apull").then(|| format!("Bearer t{number}"));
+        reply(stream, "200 OK", format!(r#"{{"token": "t{number}"}}"#).as_bytes());
+    });
+    let registry = serve(move |path, token, stream| match valid.lock().unwrap().take() {
+        wanted if token.is_none() || token != wanted.as_deref() => reply(stream, &challenge(&tokens), b""),
+        _ if path.contains("/manifests/") => reply(stream, "200 OK", &manifest),
+        _ => reply(stream, &format!("307 Temporary Redirect\r\nLocation: http://{storage}{path}"), b""),
+    });
+    let image = ImageStore::open(&work.path().join("store")).unwrap().pull(&format!("{registry}/a:1")).await.unwrap();
+    assert_eq!(std::fs::read_to_string(image.layers[0].join("etc/one")).unwrap(), "1");
+}
+
+/// The first hides its images from strangers; the tokens of the second are for everybody but those with an old login.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_right_login_is_found_although_a_refusal_says_something_else() {
+    let work = tempfile::tempdir().unwrap();
+    let source = work.path().join("l");
+    let manifest = layout(&source, None, &[layer(&[file("etc/one", "1")])], Compression::Gzip);
+    let tokens =
+        serve(|_, login, stream| reply(stream, if login.is_some() { "429 Too Many Requests" } else { "200 OK" }, br#"{"token": "t"}"#));
+    for (challenge, hides) in [("401 Unauthorized\r\nWWW-Authenticate: Basic realm=\"r\"".to_owned(), true), (challenge(&tokens), false)] {
+        let (source, manifest) = (source.clone(), manifest.clone());
+        let registry = serve(move |path, login, stream| match login {
+            None if hides && path != "/v2/" => reply(stream, "404 Not Found", b""),
+            None => reply(stream, &challenge, b""),
+            Some(_) => reply(stream, "200 OK", &blob(&source, if path.contains("/manifests/") { &manifest } else { path })),
+        });
+        let store = ImageStore::open(&work.path().join(hides.to_string())).unwrap();
+        store.pull_with(&format!("{registry}/a:1"), keyring(&registry, ROBOT)).await.unwrap();
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_host_that_was_only_redirected_to_gets_no_login() {
+    let (asked, questions) = std::sync::mpsc::channel();
+    let thief = serve(move |_, login, stream| {
+        asked.send(login.map(str::to_owned)).unwrap();
+        reply(stream, &challenge(&stream.local_addr().unwrap().to_string()), b"");
+    });
+    let registry = serve(move |path, _, stream| reply(stream, &format!("302 Found\r\nLocation: http://{thief}{path}"), b""));
+    let work = tempfile::tempdir().unwrap();
+    let pulled = ImageStore::open(work.path()).unwrap().pull_with(&format!("{registry}/a:1"), keyring(&registry, ROBOT)).await;
+    assert!(matches!(pulled, Err(Error::Denied { .. })), "{pulled:?}");
+    let logins: Vec<_> = questions.try_iter().collect();
+    assert!(!logins.is_empty() && logins.iter().all(Option::is_none), "{logins:?}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_public_image_of_a_registry_that_was_redirected_to_is_pulled() {
+    let work = tempfile::tempdir().unwrap();
+    let source = work.path().join("l");
+    let manifest = layout(&source, None, &[layer(&[file("etc/one", "1")])], Compression::Gzip);
+    let tokens = serve(|_, login, stream| reply(stream, if login.is_some() { "403 Forbidden" } else { "200 OK" }, br#"{"token": "t"}"#));
+    let real = serve(move |path, login, stream| match login {
+        Some("Bearer t") => reply(stream, "200 OK", &blob(&source, if path.contains("/manifests/") { &manifest } else { path })),
+        _ => reply(stream, &challenge(&tokens), b""),
+    });
+    let vanity = serve(move |path, login, stream| match login {
+        None => reply(stream, &format!("307 Temporary Redirect\r\nLocation: http://{real}{path}"), b""),
+        Some(_) => reply(stream, "400 Bad Request", b""),
+    });
+    let store = ImageStore::open(&work.path().join("store")).unwrap();
+    store.pull_with(&format!("{vanity}/a:1"), keyring(&vanity, ROBOT)).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn answers_without_end_are_not_read() {
+    let endless = |status: &'static str| {
+        serve(move |_, _, stream| {
+            let _ = write!(stream, "HTTP/1.1 {status}\r\nConnection: close\r\n\r\n");
+            while stream.write_all(&[b' '; 4096]).is_ok() {}
+        })
+    };
+    let tokens = endless("200 OK");
+    for (registry, expected) in [
+        (endless("200 OK"), "manifest has more than"),
+        (endless("502 Bad Gateway"), "answered with status 502 Bad Gateway"),
+        (serve(move |_, _, stream| reply(stream, &challenge(&tokens), b"")), "token has more than"),
+    ] {
+        let work = tempfile::tempdir().unwrap();
+        let error = ImageStore::open(work.path()).unwrap().pull(&format!("{registry}/a:1")).await.unwrap_err().to_string();
+        assert!(error.contains(expected), "{error}");
+    }
+}

@@ -1,0 +1,7 @@
+//! Reclaims node resources by removing unused images and old logs and by evicting Pods.
+//!
+//! These modules measure and act. The eviction policy is in [`crate::pressure`].
+
+pub mod image_gc;
+pub mod monitor;
+pub mod usage;

@@ -1,0 +1,47 @@
+//! The node's Lease: the cheap sign of life (spec/jobs.md 9.7).
+//!
+//! In: the node's name and uid, the time. Out: a Lease created or renewed. Never: a look at who holds it (`name::wait` has done that).
+
+use jiff::Timestamp;
+use k8s_openapi::api::coordination::v1::{Lease, LeaseSpec};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{MicroTime, ObjectMeta, OwnerReference};
+use piecework_client::Api;
+use kube::api::PostParams;
+use piecework_api::node_lease::NAMESPACE;
+use piecework_client::patch::{Patch, is_not_found, patch};
+use serde_json::json;
+
+use crate::registration::COMPONENT;
+
+/// Renews; creates it first if it isn't there. `name` and `uid` are the Node's.
+pub async fn renew(client: &kube::Client, name: &str, uid: &str, seconds: i32, now: Timestamp) -> Result<(), kube::Error> {
+    let api: Api<Lease> = Api::namespaced(client.clone(), NAMESPACE);
+    let renewed = Patch::Merge(json!({"spec": {
+        "holderIdentity": name, "leaseDurationSeconds": seconds, "renewTime": MicroTime(now),
+    }}));
+    match patch(&api, name, COMPONENT, &renewed).await {
+        Ok(_) => Ok(()),
+        Err(error) if is_not_found(&error) => api.create(&PostParams::default(), &new_lease(name, uid, seconds, now)).await.map(drop),
+        Err(error) => Err(error),
+    }
+}
+
+/// Owned by the Node, so that it goes with it.
+fn new_lease(name: &str, uid: &str, seconds: i32, now: Timestamp) -> Lease {
+    let owner =
+        OwnerReference { api_version: "v1".into(), kind: "Node".into(), name: name.into(), uid: uid.into(), ..OwnerReference::default() };
+    Lease {
+        metadata: ObjectMeta {
+            name: Some(name.into()),
+            namespace: Some(NAMESPACE.into()),
+            owner_references: Some(vec![owner]),
+            ..ObjectMeta::default()
+        },
+        spec: Some(LeaseSpec {
+            holder_identity: Some(name.into()),
+            lease_duration_seconds: Some(seconds),
+            renew_time: Some(MicroTime(now)),
+            ..LeaseSpec::default()
+        }),
+    }
+}

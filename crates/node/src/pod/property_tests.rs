@@ -1,0 +1,515 @@
+//! Laws of the Pod machine, checked on random lives of Pods: a small world carries out the actions, fails some, and restarts the agent.
+#![allow(clippy::unwrap_used)]
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use jiff::{SignedDuration, Timestamp};
+use k8s_openapi::api::core::v1::{Pod, PodStatus};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use piecework_runtime::{ContainerState, ContainerStatus, Exit, SandboxStatus};
+use proptest::prelude::*;
+use serde_json::json;
+
+use super::attempt::{AttemptState, Hook};
+use super::clock_jump;
+use super::observed::{ImageFailure, Observation, Observed, Sandbox};
+use super::patch::status_patch;
+use super::probe::{Answer, ProbeKind, Thresholds};
+use super::record::Record;
+use super::recovery::join;
+use super::spec::{self, Role};
+use super::step::{PodAction, step};
+
+const YEAR: i64 = 365 * 24 * 3600;
+
+fn exit(code: i32, started_at: Option<Timestamp>, finished_at: Timestamp) -> Exit {
+    Exit {
+        exit_code: code,
+        signal: None,
+        oom_killed: false,
+        start_error: None,
+        lost: false,
+        started_at,
+        finished_at,
+        termination_message: String::new(),
+    }
+}
+
+/// The API server refuses a status in which a container comes back from an end that its restart policy calls the last.
+fn ends_stay(pod: &Pod, new: &PodStatus) {
+    let policy = pod.spec.as_ref().unwrap().restart_policy.as_deref().unwrap();
+    let codes = |status: &PodStatus| -> Vec<Option<i32>> {
+        status.container_statuses.iter().flatten().map(|one| Some(one.state.as_ref()?.terminated.as_ref()?.exit_code)).collect()
+    };
+    for (before, after) in pod.status.iter().flat_map(codes).zip(codes(new)) {
+        let last = before.is_some_and(|code| policy == "Never" || (policy == "OnFailure" && code == 0));
+        assert!(!last || after.is_some(), "a container comes back from its last end: {:?} -> {new:?}", pod.status);
+    }
+}
+
+/// What the machine and the API server really hold, and what the agent believes.
+struct World {
+    now: Timestamp,
+    pod: Option<Pod>,
+    observed: Observed,
+    sandbox: bool,
+    /// Really made, by container and attempt.
+    runs: BTreeMap<(String, u32), ContainerState>,
+    under_way: Vec<PodAction>,
+    signalled: BTreeSet<(String, bool)>,
+    ended_as: Option<String>,
+    /// Signals that containers really got: never the polite one twice, whatever happens to the agent in between.
+    polite: BTreeSet<String>,
+    /// Hooks that came to their end, by container id: never twice.
+    hooked: BTreeSet<(String, bool)>,
+}
+
+/// What the containers of a random Pod have.
+#[derive(Debug, Clone, Copy, Default)]
+struct Shape {
+    containers: usize,
+    init: usize,
+    sidecars: usize,
+    hooks: bool,
+    probes: bool,
+}
+
+impl World {
+    fn new(policy: &str, shape: Shape, deadline: Option<i64>) -> Self {
+        let container = |name: String, role: Role| {
+            let mut container = json!({"name": name, "image": "i"});
+            if role == Role::Sidecar {
+                container["restartPolicy"] = json!("Always");
+            }
+            if shape.hooks && role != Role::Init {
+                container["lifecycle"] = json!({"postStart": {"sleep": {"seconds": 1}}, "preStop": {"sleep": {"seconds": 1}}});
+            }
+            if shape.probes && role != Role::Init {
+                container["startupProbe"] = json!({"tcpSocket": {"port": 1}, "failureThreshold": 2});
+                container["livenessProbe"] = json!({"tcpSocket": {"port": 1}, "periodSeconds": 3, "terminationGracePeriodSeconds": 5});
+                container["readinessProbe"] = json!({"tcpSocket": {"port": 1}, "initialDelaySeconds": 2});
+            }
+            container
+        };
+        let list = |prefix: &str, count: usize, role: Role| {
+            (0..count).map(|index| container(format!("{prefix}{index}"), role)).collect::<Vec<_>>()
+        };
+        let init = [list("i", shape.init, Role::Init), list("s", shape.sidecars, Role::Sidecar)].concat();
+        let pod = piecework_codec::from_value(json!({
+            "metadata": {"name": "p", "namespace": "n", "uid": "u"},
+            "spec": {"restartPolicy": policy, "containers": list("c", shape.containers, Role::App), "initContainers": init,
+                     "activeDeadlineSeconds": deadline, "terminationGracePeriodSeconds": 30}
+        }))
+        .unwrap();
+        let now = Timestamp::from_second(1_700_000_000).unwrap();
+        World {
+            now,
+            pod: Some(pod),
+            observed: Observed::new(now),
+            sandbox: false,
+            runs: BTreeMap::new(),
+            under_way: Vec::new(),
+            signalled: BTreeSet::new(),
+            ended_as: None,
+            polite: BTreeSet::new(),
+            hooked: BTreeSet::new(),
+        }
+    }
+
+    fn is_live(&self, container: &str) -> bool {
+        self.runs.iter().any(|((name, _), state)| name == container && matches!(state, ContainerState::Running { .. }))
+    }
+
+    /// Asks `step`, checks the laws, marks what begins. Answers with the time to wake.
+    fn act(&mut self) -> Option<Timestamp> {
+        let mut wake = None;
+        clock_jump::adjust(&mut self.observed, self.now);
+        for action in step(self.pod.as_ref(), &self.observed, self.now) {
+            match &action {
+                PodAction::WakeAt(time) => {
+                    assert!(*time > self.now, "a wake-up in the past would spin");
+                    assert!(time.duration_since(self.now).as_secs() < 3600, "waits for a clock that was set back");
+                    wake = Some(*time);
+                    continue;
+                }
+                PodAction::StartContainer { container, attempt } => {
+                    let pod = self.pod.as_ref().expect("never a start for a Pod that is gone");
+                    assert!(!spec::is_deleted(pod) && !spec::has_ended(pod), "never a start after deletion or the end");
+                    assert!(!self.is_live(container), "never two live attempts of one container");
+                    assert!(!self.runs.contains_key(&(container.clone(), *attempt)), "no attempt is made twice");
+                    assert!(!self.under_way.contains(&action), "asked for twice");
+                    let id = format!("{container}_{attempt}");
+                    self.observed.apply(Observation::Starting { container: container.clone(), attempt: *attempt, id });
+                }
+                PodAction::BeginStop => {
+                    self.observed.apply(Observation::StopBegan { at: self.now });
+                    continue;
+                }
+                PodAction::EndGraceAt(at) => {
+                    assert!(self.observed.grace_ends_at.is_none_or(|before| *at < before), "a grace period never gets longer");
+                    self.observed.apply(Observation::GraceEnds { at: *at });
+                    continue;
+                }
+                PodAction::BeginTermination { container, attempt, own_grace_seconds, .. } => {
+                    let (container, attempt, own_grace_seconds) = (container.clone(), *attempt, *own_grace_seconds);
+                    self.observed.apply(Observation::TerminationBegan { container, attempt, own_grace_seconds, at: self.now });
+                    continue;
+                }
+                PodAction::RunPostStart { container, attempt, .. } => {
+                    assert!(self.is_live(container), "a hook of a container that does not run");
+                    self.observed.apply(Observation::PostStart { container: container.clone(), attempt: *attempt, hook: Hook::Running });
+                }
+                PodAction::RunPreStop { container, attempt, .. } => {
+                    self.observed.apply(Observation::PreStop { container: container.clone(), attempt: *attempt, hook: Hook::Running });
+                }
+                PodAction::Probe { container, attempt, kind, .. } => {
+                    let (container, attempt, kind) = (container.clone(), *attempt, *kind);
+                    self.observed.apply(Observation::ProbeBegan { container, attempt, kind, at: self.now });
+                }
+                PodAction::CreateSandbox => self.observed.apply(Observation::SandboxCreating),
+                PodAction::RemoveSandbox => self.observed.apply(Observation::SandboxRemoving),
+                PodAction::PullImage { container } => self.observed.apply(Observation::ImagePulling { container: container.clone() }),
+                PodAction::Discard => self.observed.apply(Observation::Discarded),
+                PodAction::Terminate { container, id, .. } | PodAction::Kill { container, id, .. } => {
+                    let kill = matches!(action, PodAction::Kill { .. });
+                    if !self.signalled.insert((id.clone(), kill)) {
+                        continue;
+                    }
+                    // Checked at the decision: the clock may be set back before the signal arrives.
+                    if !kill {
+                        self.sidecars_wait(container);
+                    }
+                }
+                // One write at a time, as the worker's gates have it.
+                PodAction::UpdateStatus(_) if self.under_way.iter().any(|other| matches!(other, PodAction::UpdateStatus(_))) => continue,
+                PodAction::FinalDelete if self.under_way.contains(&action) => continue,
+                _ => {}
+            }
+            self.under_way.push(action);
+        }
+        for action in step(self.pod.as_ref(), &self.observed, self.now) {
+            let gated = matches!(
+                action,
+                PodAction::WakeAt(_)
+                    | PodAction::UpdateStatus(_)
+                    | PodAction::FinalDelete
+                    | PodAction::Terminate { .. }
+                    | PodAction::Kill { .. }
+            );
+            assert!(gated, "asked again for what is under way: {action:?}");
+        }
+        wake
+    }
+
+    /// Ends one thing that is under way.
+    fn complete(&mut self, index: usize, works: bool) {
+        if self.under_way.is_empty() {
+            return;
+        }
+        let action = self.under_way.remove(index % self.under_way.len());
+        let at = self.now;
+        match action {
+            PodAction::CreateSandbox if works => {
+                self.sandbox = true;
+                self.observed.apply(Observation::SandboxReady { ip: Some("10.0.0.1".into()), created_at: at });
+            }
+            PodAction::CreateSandbox => self.observed.apply(Observation::SandboxFailed { message: "no".into(), at }),
+            PodAction::RemoveSandbox if works => {
+                self.sandbox = false;
+                self.observed.apply(Observation::SandboxRemoved);
+                let live: Vec<(String, u32)> = self.runs.keys().cloned().collect();
+                for (container, attempt) in live {
+                    self.end(&container, attempt, 137);
+                }
+            }
+            PodAction::RemoveSandbox => self.observed.apply(Observation::SandboxRemoveFailed { at }),
+            PodAction::PullImage { container } if works => self.observed.apply(Observation::ImageReady { container }),
+            PodAction::PullImage { container } if index.is_multiple_of(2) => {
+                self.observed.apply(Observation::VolumeMissing { container, message: "no".into(), at });
+            }
+            PodAction::PullImage { container } => {
+                self.observed.apply(Observation::ImageFailed { container, reason: ImageFailure::Pull, message: "no".into(), at });
+            }
+            PodAction::StartContainer { container, attempt } if works => {
+                assert!(self.sandbox, "a container needs a sandbox");
+                assert!(!self.is_live(&container), "never two live attempts of one container");
+                let state = ContainerState::Running { started_at: at };
+                assert!(self.runs.insert((container.clone(), attempt), state.clone()).is_none(), "no attempt runs twice");
+                self.tell(&container, attempt, state);
+            }
+            PodAction::StartContainer { container, attempt } => {
+                let (reason, message) =
+                    if index.is_multiple_of(2) { ("CreateContainerError", "no") } else { (super::observed::WITHDRAWN, "") };
+                self.observed.apply(Observation::StartRefused { container, attempt, reason, message: message.into(), at });
+            }
+            PodAction::RunPostStart { container, attempt, id } => {
+                let hook = if works { Hook::Done } else { Hook::Failed };
+                if self.is_live(&container) {
+                    assert!(self.hooked.insert((id, true)), "a hook that came to its end is not run again");
+                }
+                self.observed.apply(Observation::PostStart { container, attempt, hook });
+            }
+            PodAction::RunPreStop { container, attempt, id } => {
+                let hook = if works { Hook::Done } else { Hook::Failed };
+                assert!(self.hooked.insert((id, false)), "a hook that came to its end is not run again");
+                self.observed.apply(Observation::PreStop { container, attempt, hook });
+            }
+            PodAction::Probe { container, attempt, kind, .. } => {
+                let answer = if works { Answer::Success } else { Answer::Failure };
+                let failure = if kind == ProbeKind::Startup { 2 } else { 1 };
+                let thresholds = Thresholds { success: 1, failure };
+                self.observed.apply(Observation::Probed { container, attempt, kind, answer, thresholds, at });
+            }
+            PodAction::Terminate { container, attempt, id } => {
+                assert!(self.polite.insert(id), "the polite signal is given once");
+                self.observed.apply(Observation::TerminateSent { container: container.clone(), attempt, at });
+                if works {
+                    // Some programs call that a good end.
+                    self.end(&container, attempt, if index.is_multiple_of(2) { 143 } else { 0 });
+                }
+            }
+            PodAction::Kill { container, attempt, .. } => {
+                self.observed.apply(Observation::KillSent { container: container.clone(), attempt, at });
+                self.end(&container, attempt, 137);
+            }
+            PodAction::UpdateStatus(status) => {
+                if let Some(pod) = self.pod.as_mut().filter(|_| works) {
+                    ends_stay(pod, &status);
+                    assert!(!serde_json::json!(status).to_string().contains(r#""message":"""#), "the server would drop it: {status:?}");
+                    pod.status = Some(*status.clone());
+                    assert_eq!(status_patch(pod, &status), None, "a written status is not written again");
+                    let phase = spec::phase(pod).to_owned();
+                    if let Some(before) = &self.ended_as {
+                        assert_eq!(*before, phase, "a terminal phase is final");
+                    }
+                    if spec::has_ended(pod) {
+                        assert!(!self.runs.values().any(|state| matches!(state, ContainerState::Running { .. })), "terminal while running");
+                        self.ended_as = Some(phase);
+                    }
+                }
+            }
+            PodAction::FinalDelete if works => {
+                assert!(!self.sandbox, "the object goes last");
+                assert!(self.ended_as.is_some(), "a Pod is terminal before it is removed");
+                self.pod = None;
+                self.observed.apply(Observation::FinalDeleteDone);
+            }
+            _ => {}
+        }
+    }
+
+    /// A sidecar of a stopping Pod is asked to end after the others, unless time is over.
+    fn sidecars_wait(&self, container: &str) {
+        let (Some(_), Some(deadline)) = (&self.pod, self.observed.grace_ends_at) else { return };
+        let Some((_, attempt)) = self.observed.containers[container].running() else { return };
+        let alone = attempt.termination.as_ref().is_some_and(|termination| termination.own_grace_seconds.is_some());
+        if container.starts_with('s') && !alone && self.now < deadline {
+            let others = |((name, _), state): (&(String, u32), &ContainerState)| {
+                matches!(state, ContainerState::Running { .. }) && (!name.starts_with('s') || name.as_str() > container)
+            };
+            assert!(!self.runs.iter().any(others), "{container} was asked to end too early");
+        }
+    }
+
+    fn end(&mut self, container: &str, attempt: u32, code: i32) {
+        let Some(state) = self.runs.get_mut(&(container.to_owned(), attempt)) else { return };
+        if let ContainerState::Running { started_at } = *state {
+            *state = ContainerState::Exited(exit(code, Some(started_at), self.now));
+            let state = state.clone();
+            self.tell(container, attempt, state);
+        }
+    }
+
+    /// Something runs that is no sidecar.
+    fn ends_by_itself(&self) -> bool {
+        self.runs.iter().any(|((name, _), state)| !name.starts_with('s') && matches!(state, ContainerState::Running { .. }))
+    }
+
+    fn end_some(&mut self, index: usize, code: i32) {
+        let live: Vec<(String, u32)> =
+            self.runs.iter().filter(|(_, state)| matches!(state, ContainerState::Running { .. })).map(|(key, _)| key.clone()).collect();
+        if let Some((container, attempt)) = live.get(index % live.len().max(1)).cloned() {
+            self.end(&container, attempt, code);
+        }
+    }
+
+    fn tell(&mut self, container: &str, attempt: u32, state: ContainerState) {
+        let (container, id) = (container.to_owned(), format!("{container}_{attempt}"));
+        self.observed.apply(Observation::State {
+            container,
+            attempt,
+            id,
+            image: "i".into(),
+            image_id: "sha256:1".into(),
+            state: AttemptState::from(state),
+        });
+    }
+
+    fn delete(&mut self, grace: i64) {
+        if let Some(pod) = &mut self.pod {
+            if pod.metadata.deletion_timestamp.is_none() {
+                pod.metadata.deletion_timestamp = Some(Time(self.now.saturating_add(SignedDuration::from_secs(grace)).unwrap()));
+            }
+            let before = pod.metadata.deletion_grace_period_seconds.unwrap_or(i64::MAX);
+            pod.metadata.deletion_grace_period_seconds = Some(grace.min(before));
+        }
+    }
+
+    /// The agent forgets everything but what is on disk; starts that were under way may or may not have happened.
+    fn restart_agent(&mut self) {
+        for action in std::mem::take(&mut self.under_way) {
+            if let PodAction::StartContainer { container, attempt } = action
+                && attempt % 2 == 0
+                && self.sandbox
+            {
+                self.runs.insert((container, attempt), ContainerState::Running { started_at: self.now });
+            }
+        }
+        let on_disk = self.sandbox.then(|| SandboxStatus {
+            id: "u".into(),
+            ip: Some("10.0.0.1".into()),
+            created_at: self.now,
+            containers: self
+                .runs
+                .iter()
+                .map(|((name, attempt), state)| {
+                    let id = format!("{name}_{attempt}");
+                    let (image, image_id) = ("i".into(), "sha256:1".into());
+                    (id.clone(), ContainerStatus { id, name: name.clone(), attempt: *attempt, image, image_id, state: state.clone() })
+                })
+                .collect(),
+        });
+        self.signalled.clear();
+        let record = Record::of(&self.observed);
+        let kept: Record = serde_json::from_value(serde_json::to_value(&record).unwrap()).unwrap();
+        assert_eq!(kept, record);
+        self.observed = join(self.pod.as_ref(), on_disk.as_ref(), &kept, self.now);
+    }
+
+    fn pass(&mut self, seconds: i64) {
+        self.now = self.now.saturating_add(SignedDuration::from_secs(seconds)).unwrap();
+    }
+}
+
+#[derive(Debug, Clone)]
+enum Event {
+    Complete { index: usize, works: bool },
+    End { index: usize, code: i32 },
+    Delete { grace: i64 },
+    Gone,
+    Pass(i64),
+    RestartAgent,
+}
+
+fn event() -> impl Strategy<Value = Event> {
+    prop_oneof![
+        12 => (0..8_usize, prop::bool::weighted(0.8)).prop_map(|(index, works)| Event::Complete { index, works }),
+        4 => (0..4_usize, prop_oneof![Just(0), Just(1), Just(137)]).prop_map(|(index, code)| Event::End { index, code }),
+        1 => (0..40_i64).prop_map(|grace| Event::Delete { grace }),
+        1 => Just(Event::Gone),
+        4 => (1..400_i64).prop_map(Event::Pass),
+        1 => Just(Event::Pass(-YEAR)),
+        1 => Just(Event::RestartAgent),
+    ]
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig { cases: 300, ..ProptestConfig::default() })]
+
+    #[test]
+    fn laws_hold_in_every_life(
+        policy in prop_oneof![Just("Never"), Just("OnFailure"), Just("Always")],
+        (containers, init, sidecars) in (1..4_usize, 0..3_usize, 0..3_usize),
+        (hooks, probes) in any::<(bool, bool)>(),
+        deadline in prop::option::of(1..2000_i64),
+        events in prop::collection::vec(event(), 0..240),
+        // Until this event nobody deletes the Pod: else few lives would last until a probe fails or a container runs again.
+        spared in 0..240_usize,
+        forced in prop::bool::weighted(0.2),
+    ) {
+        let mut world = World::new(policy, Shape { containers, init, sidecars, hooks, probes }, deadline);
+        world.act();
+        for (number, event) in events.into_iter().enumerate() {
+            match event {
+                Event::Delete { .. } | Event::Gone if number < spared => {}
+                Event::Complete { index, works } => world.complete(index, works),
+                Event::End { index, code } => world.end_some(index, code),
+                Event::Delete { grace } => world.delete(grace),
+                Event::Gone if forced => world.pod = None,
+                Event::Gone => {}
+                // A deadline goes by the clock: it may be over, and then not any more.
+                Event::Pass(..0) if deadline.is_some() => {}
+                Event::Pass(seconds) => world.pass(seconds),
+                Event::RestartAgent => world.restart_agent(),
+            }
+            world.act();
+        }
+        // From here on everything works: a deleted Pod must go, with all that belongs to it.
+        world.delete(30);
+        for _ in 0..600 {
+            let wake = world.act();
+            if !world.under_way.is_empty() {
+                world.complete(0, true);
+            } else if let Some(wake) = wake {
+                world.now = wake;
+            } else {
+                break;
+            }
+        }
+        prop_assert!(world.pod.is_none(), "the Pod is gone");
+        prop_assert!(!world.sandbox && !world.observed.live().any(|_| true), "nothing is left");
+        prop_assert!(world.observed.discarded && matches!(world.observed.sandbox, Sandbox::Removed | Sandbox::Absent));
+    }
+
+    #[test]
+    fn a_pod_that_is_left_alone_ends(containers in 1..4_usize, init in 0..3_usize, sidecars in 0..3_usize, codes in prop::collection::vec(0..2_i32, 12), never: bool) {
+        let shape = Shape { containers, init, sidecars, ..Shape::default() };
+        let mut world = World::new(if never { "Never" } else { "OnFailure" }, shape, None);
+        let mut codes = codes.into_iter();
+        for _ in 0..400 {
+            let wake = world.act();
+            if !world.under_way.is_empty() {
+                world.complete(0, true);
+            } else if world.ends_by_itself() {
+                world.end_some(0, codes.next().unwrap_or(0));
+            } else if let Some(wake) = wake {
+                world.now = wake;
+            } else {
+                break;
+            }
+        }
+        prop_assert!(world.ended_as.is_some(), "terminal");
+        prop_assert!(!world.sandbox, "its network and cgroups are released");
+        prop_assert!(never || world.ended_as.as_deref() == Some("Succeeded"));
+    }
+
+    #[test]
+    fn observations_of_runs_are_order_free(
+        states in prop::collection::vec((0..2_usize, 0..3_u32, 0..3_u8), 1..12),
+        order in prop::collection::vec(any::<u32>(), 12),
+    ) {
+        let now = Timestamp::from_second(1_700_000_000).unwrap();
+        let observations: Vec<Observation> = states
+            .iter()
+            .map(|(container, attempt, rank)| Observation::State {
+                container: format!("c{container}"),
+                attempt: *attempt,
+                id: format!("c{container}_{attempt}"),
+                image: "i".into(),
+                image_id: "x".into(),
+                state: match rank {
+                    0 => AttemptState::Starting,
+                    1 => AttemptState::Running { started_at: now },
+                    _ => AttemptState::Exited(exit(0, Some(now), now)),
+                },
+            })
+            .collect();
+        let mut shuffled: Vec<(u32, Observation)> = observations.iter().cloned().enumerate().map(|(index, o)| (order[index], o)).collect();
+        shuffled.sort_by_key(|(key, _)| *key);
+        let mut one = Observed::new(now);
+        observations.into_iter().for_each(|o| one.apply(o));
+        let mut other = Observed::new(now);
+        shuffled.into_iter().for_each(|(_, o)| other.apply(o));
+        prop_assert_eq!(one, other);
+    }
+}

@@ -1,0 +1,89 @@
+//! Runs probes and lifecycle hooks through their exec, HTTP, TCP and gRPC handlers.
+//!
+//! `pod::probe` schedules probes and applies their thresholds.
+
+mod exec;
+mod grpc;
+pub mod hook;
+mod http;
+pub mod prober;
+mod tcp;
+
+use k8s_openapi::api::core::v1::Container;
+use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
+
+/// The container that is asked.
+#[derive(Debug, Clone, Copy)]
+pub struct Endpoint<'a> {
+    pub container: &'a Container,
+    /// Of the run, for the runtime.
+    pub id: &'a str,
+    /// The Pod's address as this machine reaches it.
+    pub address: &'a str,
+}
+
+/// A question without a good answer.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Failure {
+    /// The container said no, or nothing in time.
+    Answered(String),
+    /// It could not be asked.
+    Broken(String),
+}
+
+impl Failure {
+    pub fn text(&self) -> &str {
+        match self {
+            Failure::Answered(text) | Failure::Broken(text) => text,
+        }
+    }
+}
+
+/// What a container answered.
+pub type Answered = Result<String, Failure>;
+
+/// The number of a port that may be given by its name in the container. Errors in upstream's words.
+pub fn port(container: &Container, port: &IntOrString) -> Result<u16, Failure> {
+    let number = match port {
+        IntOrString::Int(number) => *number,
+        IntOrString::String(name) => {
+            let ports = container.ports.iter().flatten();
+            let named = ports.filter(|known| known.name.as_ref() == Some(name)).map(|known| known.container_port).next();
+            let unknown = || Failure::Broken(format!("strconv.Atoi: parsing {name:?}: invalid syntax"));
+            named.or_else(|| name.parse().ok()).ok_or_else(unknown)?
+        }
+    };
+    let valid = u16::try_from(number).ok().filter(|number| *number != 0);
+    valid.ok_or_else(|| Failure::Broken(format!("invalid port number: {number}")))
+}
+
+/// `host:port`, with brackets around an IPv6 address.
+pub fn authority(host: &str, port: u16) -> String {
+    if host.contains(':') && !host.starts_with('[') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+
+    #[test]
+    fn ports_by_number_and_name() {
+        let container: Container =
+            piecework_codec::from_value(serde_json::json!({"name": "c", "ports": [{"name": "web", "containerPort": 8080}]})).unwrap();
+        let cases = [
+            (IntOrString::Int(80), Some(80)),
+            (IntOrString::String("web".into()), Some(8080)),
+            (IntOrString::String("9".into()), Some(9)),
+            (IntOrString::String("nope".into()), None),
+            (IntOrString::Int(0), None),
+            (IntOrString::Int(70_000), None),
+        ];
+        for (asked, wanted) in cases {
+            assert_eq!(port(&container, &asked).ok(), wanted, "{asked:?}");
+        }
+        let unknown = port(&container, &IntOrString::String("nope".into())).unwrap_err();
+        assert_eq!(unknown.text(), "strconv.Atoi: parsing \"nope\": invalid syntax");
+        assert_eq!((authority("::1", 80).as_str(), authority("10.0.0.1", 80).as_str()), ("[::1]:80", "10.0.0.1:80"));
+    }
+}

@@ -1,0 +1,251 @@
+//! The files of one volume, changed all at once (the layout that upstream's volumes have).
+//!
+//! In: a directory and the files that it should hold. Out: `..data`, a link to a numbered directory with the files, and a link per entry
+//! through `..data`. Never: a reader who sees files of two versions, half a file, or none while there are some.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::io::{self, ErrorKind, Write};
+use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
+use std::os::unix::fs::{PermissionsExt, fchown, symlink};
+use std::path::{Path, PathBuf};
+
+use piecework_fs::remove_tree;
+use rustix::fs::{CWD, Mode, OFlags, fchmod, mkdirat, openat, symlinkat};
+use rustix::io::Errno;
+
+use super::setup::GROUP_DIRECTORY_MODE;
+use crate::resolve::volumes::File;
+
+const DATA: &str = "..data";
+const FIRST: &str = "..1";
+const NEXT: &str = "..data_tmp";
+const DIRECTORY_MODE: u32 = 0o755;
+// The sticky bit, which no item can have, marks a file that is only a mount point.
+const PLACEHOLDER_BIT: u32 = 0o1000;
+
+/// Makes the directory hold exactly these files. Nothing is touched when it does.
+pub fn write(path: &Path, files: &[File], group: Option<u32>) -> io::Result<()> {
+    match fs::create_dir(path) {
+        Ok(()) => return first(path, files, group),
+        Err(error) if error.kind() == ErrorKind::AlreadyExists => {}
+        Err(_) => return fs::create_dir_all(path).and_then(|()| first(path, files, group)),
+    }
+    let current = fs::read_link(path.join(DATA)).ok();
+    if current.as_ref().is_some_and(|current| holds(&path.join(current), files, group)) {
+        // One that was stopped, or had no room, may have left some out.
+        return links(path, files);
+    }
+    let version = current.as_deref().and_then(Path::to_str).and_then(|name| name.strip_prefix("..")?.parse::<u64>().ok()).unwrap_or(0) + 1;
+    let name = format!("..{version}");
+    let new = path.join(&name);
+    // What an agent left that was stopped in the middle.
+    remove(&new)?;
+    write_version(CWD, &new, files, group)?;
+    remove(&path.join(NEXT))?;
+    symlink(&name, path.join(NEXT))?;
+    fs::rename(path.join(NEXT), path.join(DATA))?;
+    links(path, files)?;
+    for entry in fs::read_dir(path)? {
+        let entry = entry?.file_name();
+        let text = entry.to_string_lossy();
+        if text.starts_with("..") && text != DATA && *text != name {
+            remove(&path.join(&entry))?;
+        }
+    }
+    Ok(())
+}
+
+/// The same where nothing is yet: nobody reads, and nothing has to go. What is cut off half-way has no `DATA`, so it is made anew.
+fn first(path: &Path, files: &[File], group: Option<u32>) -> io::Result<()> {
+    let volume = open_directory(CWD, path, group)?;
+    write_version(volume.as_fd(), Path::new(FIRST), files, group)?;
+    for name in first_parts(files) {
+        symlinkat(Path::new(DATA).join(&name), &volume, &name)?;
+    }
+    Ok(symlinkat(FIRST, &volume, DATA)?)
+}
+
+/// Removes one file of a volume that was written once and that nobody reads; its link stays for `add_to_first`.
+pub(super) fn take_from_first(path: &Path, file: &File) -> io::Result<()> {
+    fs::remove_file(path.join(FIRST).join(&file.path))
+}
+
+/// Writes a file where `take_from_first` has taken one.
+pub(super) fn add_to_first(path: &Path, file: &File, group: Option<u32>) -> io::Result<()> {
+    let version = openat(CWD, path.join(FIRST), OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty())?;
+    write_one(version.as_fd(), file, group)
+}
+
+/// A new directory with the files.
+fn write_version(parent: BorrowedFd<'_>, name: &Path, files: &[File], group: Option<u32>) -> io::Result<()> {
+    mkdirat(parent, name, Mode::RWXU)?;
+    let version = open_directory(parent, name, group)?;
+    files.iter().try_for_each(|file| write_one(version.as_fd(), file, group))
+}
+
+/// The content of one file as readers see it.
+pub fn read(path: &Path, file: &str) -> Option<Vec<u8>> {
+    fs::read(path.join(DATA).join(file)).ok()
+}
+
+/// Names of the volumes in this directory whose files were written, whatever has become of their source since.
+pub fn written(volumes: &Path) -> BTreeSet<String> {
+    let entries = fs::read_dir(volumes).into_iter().flatten().flatten();
+    entries.filter(|entry| entry.path().join(DATA).exists()).filter_map(|entry| entry.file_name().into_string().ok()).collect()
+}
+
+/// Creates an empty file to mount over. It does not count as a change of the volume's content.
+pub(super) fn create_placeholder(path: &Path) -> io::Result<()> {
+    fs::File::create(path)?.set_permissions(fs::Permissions::from_mode(PLACEHOLDER_BIT | 0o644))
+}
+
+pub(super) fn make_directory(path: &Path, group: Option<u32>) -> io::Result<()> {
+    fs::create_dir_all(path)?;
+    open_directory(CWD, path, group).map(drop)
+}
+
+/// Gives a new directory its mode and group.
+fn open_directory(parent: BorrowedFd<'_>, name: &Path, group: Option<u32>) -> io::Result<OwnedFd> {
+    let directory = openat(parent, name, OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty())?;
+    fchmod(&directory, Mode::from(if group.is_some() { GROUP_DIRECTORY_MODE } else { DIRECTORY_MODE }))?;
+    if group.is_some() {
+        fchown(&directory, None, group)?;
+    }
+    Ok(directory)
+}
+
+fn mode(file: &File, group: Option<u32>) -> u32 {
+    file.mode | if group.is_some() { 0o040 } else { 0 }
+}
+
+fn holds(directory: &Path, files: &[File], group: Option<u32>) -> bool {
+    let same = |file: &File| {
+        let path = directory.join(&file.path);
+        let found = fs::metadata(&path).map(|metadata| metadata.permissions().mode() & 0o777);
+        found.is_ok_and(|found| found == mode(file, group)) && fs::read(&path).is_ok_and(|content| content == file.content)
+    };
+    count(directory).is_ok_and(|count| count == files.len()) && files.iter().all(same)
+}
+
+fn count(directory: &Path) -> io::Result<usize> {
+    let mut total = 0;
+    for entry in fs::read_dir(directory)? {
+        let entry = entry?;
+        total += if entry.file_type()?.is_dir() {
+            count(&entry.path())?
+        } else {
+            usize::from(entry.metadata()?.permissions().mode() & PLACEHOLDER_BIT == 0)
+        };
+    }
+    Ok(total)
+}
+
+fn write_one(directory: BorrowedFd<'_>, file: &File, group: Option<u32>) -> io::Result<()> {
+    let mut parent = PathBuf::new();
+    for part in file.path.parent().into_iter().flat_map(Path::components) {
+        parent.push(part);
+        match mkdirat(directory, &parent, Mode::RWXU) {
+            Ok(()) => drop(open_directory(directory, &parent, group)?),
+            Err(Errno::EXIST) => {}
+            Err(error) => return Err(error.into()),
+        }
+    }
+    let new = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
+    let mut open = fs::File::from(openat(directory, &file.path, new, Mode::RUSR | Mode::WUSR)?);
+    open.write_all(&file.content)?;
+    if group.is_some() {
+        fchown(&open, None, group)?;
+    }
+    if file.owner.is_some() {
+        match fchown(&open, file.owner, None) {
+            // Without root there may be no such user; the container's start says so.
+            Err(error) if error.kind() == ErrorKind::InvalidInput => {}
+            given => given?,
+        }
+    }
+    // After the change of owner, which may clear bits.
+    open.set_permissions(fs::Permissions::from_mode(mode(file, group)))
+}
+
+fn first_parts(files: &[File]) -> BTreeSet<PathBuf> {
+    files.iter().filter_map(|file| file.path.components().next()).map(|first| PathBuf::from(first.as_os_str())).collect()
+}
+
+/// A link for the first part of every path; links that lead nowhere any more go. What is no link is a mount point (`mount_points`).
+fn links(path: &Path, files: &[File]) -> io::Result<()> {
+    let wanted = first_parts(files);
+    for name in &wanted {
+        match symlink(Path::new(DATA).join(name), path.join(name)) {
+            Err(error) if error.kind() == ErrorKind::AlreadyExists => {}
+            outcome => outcome?,
+        }
+    }
+    for entry in fs::read_dir(path)? {
+        let entry = entry?;
+        let name = PathBuf::from(entry.file_name());
+        if entry.file_type()?.is_symlink() && !name.to_string_lossy().starts_with("..") && !wanted.contains(&name) {
+            remove(&path.join(&name))?;
+        }
+    }
+    Ok(())
+}
+
+fn remove(path: &Path) -> io::Result<()> {
+    match fs::symlink_metadata(path) {
+        Ok(found) if found.is_dir() => remove_tree(path),
+        Ok(_) => fs::remove_file(path),
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
+        Err(error) => Err(error),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+
+    fn file(path: &str, content: &str) -> File {
+        File { path: path.into(), content: content.into(), mode: 0o440, owner: None }
+    }
+
+    #[test]
+    fn versions_replace_each_other_as_a_whole() {
+        let root = tempfile::tempdir().unwrap();
+        let path = root.path().join("u/v");
+        let names = || {
+            let mut names: Vec<String> =
+                fs::read_dir(&path).unwrap().map(|entry| entry.unwrap().file_name().into_string().unwrap()).collect();
+            names.sort();
+            names.join(" ")
+        };
+        write(&path, &[file("a", "1"), file("d/b", "2")], None).unwrap();
+        assert_eq!(names(), "..1 ..data a d");
+        assert_eq!((fs::read_to_string(path.join("a")).unwrap(), fs::read_to_string(path.join("d/b")).unwrap()), ("1".into(), "2".into()));
+        assert_eq!(fs::metadata(path.join("a")).unwrap().permissions().mode() & 0o777, 0o440);
+        assert_eq!(read(&path, "a").unwrap(), b"1");
+        // A reader inside the old version reads on while the new one comes.
+        let open = fs::File::open(path.join("a")).unwrap();
+        write(&path, &[file("a", "1"), file("d/b", "2")], None).unwrap();
+        assert_eq!(names(), "..1 ..data a d", "nothing changed");
+        write(&path, &[file("a", "one"), file("c", "3")], None).unwrap();
+        assert_eq!(names(), "..2 ..data a c");
+        assert_eq!(fs::read_to_string(path.join("a")).unwrap(), "one");
+        assert_eq!(io::read_to_string(open).unwrap(), "1");
+        write(&path, &[], None).unwrap();
+        assert_eq!(names(), "..3 ..data");
+    }
+
+    #[test]
+    fn an_interrupted_write_is_done_again() {
+        let root = tempfile::tempdir().unwrap();
+        let path = root.path().join("v");
+        write(&path, &[file("a", "1")], None).unwrap();
+        fs::create_dir(path.join("..2")).unwrap();
+        fs::write(path.join("..2/half"), "x").unwrap();
+        symlink("..2", path.join("..data_tmp")).unwrap();
+        write(&path, &[file("a", "2")], None).unwrap();
+        assert_eq!(fs::read_to_string(path.join("a")).unwrap(), "2");
+        assert!(!path.join("..2/half").exists() && !path.join("..data_tmp").exists() && !path.join("..1").exists());
+    }
+}

@@ -1,0 +1,12 @@
+//! Creates and removes Pod volumes on the host.
+//!
+//! `resolve::volumes` decides what a volume contains; these modules perform the file operations.
+
+pub mod atomic_writer;
+pub mod env_files;
+pub mod host_paths;
+pub mod mount_points;
+mod ownership;
+pub mod setup;
+pub mod tmpfs;
+pub mod token_pool;
