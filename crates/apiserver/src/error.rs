@@ -1,7 +1,9 @@
-//! Why a request was not carried out.
+//! Errors of requests and of server startup.
 //!
-//! In: `Status` values of the api crate and errors of the store. Out: one error type that every handler returns and that
-//! becomes the response. Never: text that reveals another object's content.
+//! Every layer returns `Failure`, which becomes the response. Its message never reveals the
+//! content of another object.
+
+use std::{io, path::PathBuf};
 
 use piecework_api::status::Status;
 use piecework_store::Error as StoreError;
@@ -52,4 +54,28 @@ impl From<StoreError> for Failure {
 /// 410 for a revision that history no longer holds.
 pub(crate) fn too_old(requested: u64, oldest: u64) -> Status {
     Status::expired(format!("too old resource version: {requested} ({oldest})"))
+}
+
+/// When a client should ask again that found no place, in seconds (upstream's).
+pub const FULL_RETRY_SECONDS: u32 = 1;
+
+#[derive(Debug, thiserror::Error)]
+pub enum StartError {
+    /// Objects that every server has could not be written.
+    #[error("creating {what}: {why}")]
+    Objects { what: &'static str, why: String },
+    #[error("cannot open the audit log {}: {source}", path.display())]
+    AuditLog { path: PathBuf, source: io::Error },
+    #[error("read the tokens in {}: {source}", path.display())]
+    Tokens { path: PathBuf, source: io::Error },
+    /// A line of that file.
+    #[error("{}, line {line}: {why}", path.display())]
+    Token { path: PathBuf, line: usize, why: &'static str },
+}
+
+impl StartError {
+    /// For `map_err`.
+    pub(crate) fn creating(what: &'static str) -> impl Fn(Failure) -> Self {
+        move |failure| StartError::Objects { what, why: failure.to_string() }
+    }
 }

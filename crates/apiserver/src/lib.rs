@@ -1,102 +1,91 @@
-//! HTTP <-> store: routes, discovery, negotiation, admission, registry, watch, authentication.
+//! A Kubernetes API server on top of a [`piecework_store::Store`].
 //!
-//! In: HTTP requests with an identity. Out: objects, lists, tables, watch streams, Statuses. Never: starts a Pod, decides for a controller.
+//! [`ApiServer`] serves the same API over TLS and, without a socket, to clients in its own process.
+//!
+//! ```
+//! use std::{error::Error, sync::Arc};
+//!
+//! use axum::body::Body;
+//! use piecework_apiserver::{ApiServer, Identity, Options, pki::Pki};
+//! use piecework_store::Store;
+//! use tower::ServiceExt;
+//!
+//! async fn list_jobs(store: Arc<dyn Store>, pki: &Pki) -> Result<(), Box<dyn Error>> {
+//!     let server = ApiServer::new(Options {
+//!         store,
+//!         advertise: "127.0.0.1:6443".into(),
+//!         kubelet_client: pki.client_config("system:apiserver", &["system:masters"])?,
+//!         token_key: pki.token_key()?,
+//!     })
+//!     .await?;
+//!
+//!     let service = server.service(Identity::new("admin", &["system:masters"]));
+//!     let request = http::Request::get("/apis/batch/v1/jobs").body(Body::empty())?;
+//!     assert_eq!(service.oneshot(request).await?.status(), 200);
+//!     Ok(())
+//! }
+//! # let directory = tempfile::tempdir()?;
+//! # let runtime = tokio::runtime::Runtime::new()?;
+//! # let _guard = runtime.enter();
+//! # let path = directory.path().join("store");
+//! # let store = piecework_store::EmbeddedStore::open(&path, Default::default())?;
+//! # runtime.block_on(list_jobs(store, &Pki::open(directory.path())?))?;
+//! # Ok::<(), Box<dyn Error>>(())
+//! ```
+//!
+//! # Layers
+//!
+//! A request passes through these modules in order. Each has its own state, and `server` connects
+//! them.
+//!
+//! | Module | State | Responsibility |
+//! |---|---|---|
+//! | `transport` | `Pipeline` | TLS and in-process entry points, timeouts, audit log |
+//! | `authn` | `Authenticator` | Client certificates and bearer tokens |
+//! | `authz` | `Authorizer` | Impersonation, node rules and RBAC |
+//! | `flow_control` | `FlowControl` | Fair queuing and memory budgets |
+//! | `handlers` | `HandlerState` | Routing; one handler per verb and endpoint |
+//! | `registry` | `Registry` | Create, update and delete; initial objects |
+//! | `admission` | `Admission` | Rules that depend on other objects or on the caller |
+//! | `storage` | `Storage` | Keys, decode cache, scans and capacity limits |
+//! | `watch` | per stream | Event streams from store changes |
+//!
+//! `request` describes a request, `codec` implements the wire formats, `strategy` is the table of
+//! per-kind behavior, and [`pki`] manages certificates. Imports between top-level modules run one
+//! way, from caller to callee; `tests/layers.rs` lists and enforces them.
 
-mod access;
 mod admission;
-mod aside;
-mod audit;
-mod authentication;
-mod authorization;
-mod binding;
-mod body;
-mod bootstrap;
-mod bootstrap_tokens;
-mod capacity;
-mod chunks;
+mod authn;
+mod authz;
 mod clock;
-mod compression;
-mod connections;
-mod continue_token;
-mod create;
-mod deadline;
-mod decoded;
-mod default_objects;
-mod delete;
-mod delete_options;
-mod deletion;
-mod discovery;
-mod event_expiry;
-mod eviction;
-mod failure;
-mod fairness;
-mod found;
-mod get;
-mod health;
-mod identifiers;
-mod impersonation;
-mod in_process;
-mod indentation;
-mod intake;
-mod json_fault;
+mod cluster_info;
+mod codec;
+mod error;
+mod flow_control;
+mod handlers;
+mod identity;
 mod keepalive;
-mod keys;
-mod list;
-mod list_options;
-mod list_writer;
-mod log;
-mod long_running;
-mod messages;
 mod metrics;
-mod namespaces;
-mod negotiation;
-mod node_agents;
-mod object_text;
-mod openapi;
-mod options;
-mod patch;
-mod path;
+mod offload;
 pub mod pki;
-mod prefilter;
-mod proxy;
-mod query;
-mod refusal_pacing;
-mod removal_times;
-mod render;
+mod random;
+mod registry;
 mod request;
-mod respond;
-mod reviews;
-mod revisions;
-mod serve;
 mod server;
-mod start_error;
-mod state;
-mod static_tokens;
-mod streams;
-mod tokens;
-mod undecoded;
-mod unread;
-mod unsent;
-mod update;
-mod verb;
-mod version;
-mod waiting_bodies;
+mod storage;
+mod strategy;
+mod transport;
 mod watch;
-mod watch_events;
-mod watch_pacing;
-mod write_options;
 
 pub use admission::NodeLossTolerations;
-pub use audit::AuditLog;
-pub use authentication::Identity;
-pub use body::parse_yaml;
-pub use capacity::{MemoryLimit, STORE_LIMIT_BYTES};
+pub use authn::static_tokens::StaticTokens;
 pub use clock::{Clock, system_clock};
-pub use in_process::InProcess;
-pub use options::Options;
-pub use server::ApiServer;
-pub use start_error::StartError;
-pub use static_tokens::StaticTokens;
+pub use codec::body::parse_yaml;
+pub use error::StartError;
+pub use identity::Identity;
+pub use server::{ApiServer, options::Options};
+pub use storage::capacity::{MemoryLimit, STORE_LIMIT_BYTES};
+pub use transport::{audit::AuditLog, in_process::InProcess};
 
 #[cfg(test)]
 mod tests;

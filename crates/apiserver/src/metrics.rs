@@ -9,7 +9,7 @@ use std::{
     time::Duration,
 };
 
-use crate::{path::Target, verb::Verb};
+use crate::request::{path::Target, verb::Verb};
 
 /// Upper bounds of the duration histogram, in seconds.
 const BOUNDS: [f64; 12] = [0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.5, 1.0, 5.0, 60.0];
@@ -134,7 +134,7 @@ mod tests {
     #[test]
     fn counts_show_up() {
         let metrics = Metrics::default();
-        let target = crate::path::parse("/apis/batch/v1/namespaces/n/jobs/pi");
+        let target = crate::request::path::parse("/apis/batch/v1/namespaces/n/jobs/pi");
         metrics.observe(&target, Verb::Get, 200, Duration::from_millis(2));
         metrics.observe(&target, Verb::Get, 404, Duration::from_millis(3));
         let text = metrics.text(Some(9));

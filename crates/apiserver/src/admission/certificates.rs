@@ -11,21 +11,20 @@ use piecework_api::{
 };
 use piecework_json::{Value, json};
 
-use super::Review;
+use super::{Admission, Review};
 use crate::{
-    access::{self, ALL_POWERFUL, Attributes, ResourceAttributes},
-    authentication::Identity,
-    failure::Outcome,
-    state::State,
-    update::Part,
+    authz::{self, Attributes, ResourceAttributes},
+    error::Outcome,
+    identity::{ALL_POWERFUL, Identity, node_name},
+    request::subresource::Part,
+    strategy::Plugin,
 };
 
 pub(crate) const GROUP: &str = "certificates.k8s.io";
-const KIND: &str = "CertificateSigningRequest";
 
 /// Who asks is who sent it, whatever the body says.
 pub(super) fn complete(review: &Review<'_>, object: &mut Value) {
-    if !is_request(review) || !object["spec"].is_object() {
+    if !object["spec"].is_object() {
         return;
     }
     let Some(spec) = object["spec"].as_object_mut() else { return };
@@ -45,7 +44,7 @@ pub(super) fn complete(review: &Review<'_>, object: &mut Value) {
 
 /// Of new requests: nobody asks to become all-powerful, and no node to become another.
 pub(super) fn check(review: &Review<'_>, object: &Value) -> Outcome<()> {
-    if !is_request(review) || review.old.is_some() {
+    if review.old.is_some() {
         return Ok(());
     }
     let pem = object["spec"]["request"].as_str().and_then(|text| STANDARD.decode(text).ok()).unwrap_or_default();
@@ -55,7 +54,7 @@ pub(super) fn check(review: &Review<'_>, object: &Value) -> Outcome<()> {
         API_CLIENT if names.groups.iter().any(|group| group == ALL_POWERFUL) => {
             format!("use of {API_CLIENT} signer with {ALL_POWERFUL} group is not allowed")
         }
-        NODE_CLIENT | NODE_SERVING if access::nodes::name_of(review.by).is_some() && names.user != review.by.user => {
+        NODE_CLIENT | NODE_SERVING if node_name(review.by).is_some() && names.user != review.by.user => {
             format!("can only create a node CSR with CN={}", review.by.user)
         }
         _ => return Ok(()),
@@ -65,14 +64,14 @@ pub(super) fn check(review: &Review<'_>, object: &Value) -> Outcome<()> {
 
 /// Of changes: approval and signature need a right of their own, by signer.
 pub(crate) async fn check_part(review: &Review<'_>, part: Part, new: &Value) -> Outcome<()> {
-    let Some(old) = review.old.filter(|_| is_request(review)) else { return Ok(()) };
+    let Some(old) = review.old.filter(|_| review.plugins().contains(&Plugin::CertificateRequest)) else { return Ok(()) };
     let verb = match part {
         Part::Approval => "approve",
         Part::Status if old["status"] != new["status"] => "sign",
         _ => return Ok(()),
     };
     let signer = old["spec"]["signerName"].as_str().unwrap_or_default();
-    if may(review.state, review.by, verb, signer).await? {
+    if may(review.admission, review.by, verb, signer).await? {
         return Ok(());
     }
     let why = format!("user not permitted to {verb} requests with signerName {signer:?}");
@@ -80,7 +79,7 @@ pub(crate) async fn check_part(review: &Review<'_>, part: Part, new: &Value) -> 
 }
 
 /// For the signer itself, or for all of its domain.
-async fn may(state: &State, by: &Identity, verb: &str, signer: &str) -> Outcome<bool> {
+async fn may(admission: &Admission, by: &Identity, verb: &str, signer: &str) -> Outcome<bool> {
     let domain = signer.split_once('/').map(|(domain, _)| format!("{domain}/*"));
     for name in [Some(signer.to_owned()), domain].into_iter().flatten() {
         let asked = ResourceAttributes {
@@ -90,13 +89,9 @@ async fn may(state: &State, by: &Identity, verb: &str, signer: &str) -> Outcome<
             name,
             ..ResourceAttributes::default()
         };
-        if access::allowed(state, by, &Attributes::Resource(asked)).await?.is_some() {
+        if authz::allowed(&admission.authorizer, by, &Attributes::Resource(asked)).await?.is_some() {
             return Ok(true);
         }
     }
     Ok(false)
-}
-
-fn is_request(review: &Review<'_>) -> bool {
-    review.kind.group == GROUP && review.kind.kind == KIND
 }

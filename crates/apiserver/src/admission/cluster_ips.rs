@@ -12,7 +12,7 @@ use piecework_api::{
 use piecework_json::{Value, json};
 
 use super::Review;
-use crate::failure::Outcome;
+use crate::{error::Outcome, storage::lookup};
 
 /// Whether the Service that is written may get an address. `old`: None for a new one.
 pub(super) fn asks(old: Option<&Value>) -> bool {
@@ -21,10 +21,10 @@ pub(super) fn asks(old: Option<&Value>) -> bool {
 
 pub(super) async fn complete(review: &Review<'_>, object: &mut Value) -> Outcome<()> {
     // Each Indexed Job may bring a headless one, and there may be thousands to look at.
-    if !review.is("Service") || !asks(review.old) || object["spec"]["clusterIP"] == "None" {
+    if !asks(review.old) || object["spec"]["clusterIP"] == "None" {
         return Ok(());
     }
-    let services = super::all(review.state, "v1", "Service", None).await?;
+    let services = lookup::all(&review.admission.storage, "v1", "Service", None).await?;
     let used = cluster_ip::in_use(services.iter().map(|service| &service.object));
     if cluster_ip::wanted(object) {
         let plural = &object["spec"]["clusterIPs"];
@@ -32,7 +32,7 @@ pub(super) async fn complete(review: &Review<'_>, object: &mut Value) -> Outcome
             let error = FieldError::invalid("spec.clusterIPs", plural.clone(), cluster_ip::WITHOUT_SINGULAR);
             return Err(Status::invalid(review.kind, review.asked, vec![error]).into());
         }
-        let random = review.state.identifiers.between(0, u64::from(u32::MAX));
+        let random = review.admission.identifiers.between(0, u64::from(u32::MAX));
         let Some(address) = cluster_ip::free(&used, u32::try_from(random).unwrap_or_default()) else {
             return Err(Status::internal(format!("failed to allocate a serviceIP: range {} is full", cluster_ip::range())).into());
         };
@@ -50,7 +50,7 @@ pub(super) async fn complete(review: &Review<'_>, object: &mut Value) -> Outcome
 }
 
 /// The Service of that name has the address already: its second creation is refused for its name, not for its address.
-fn holds(services: &[std::sync::Arc<crate::decoded::Decoded>], object: &Value, address: Ipv4Addr) -> bool {
+fn holds(services: &[std::sync::Arc<crate::storage::cache::Decoded>], object: &Value, address: Ipv4Addr) -> bool {
     services.iter().any(|service| {
         let same = meta::name(&service.object) == meta::name(object) && meta::namespace(&service.object) == meta::namespace(object);
         same && service.object["spec"]["clusterIP"] == address.to_string()

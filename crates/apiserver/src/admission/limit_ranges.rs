@@ -9,20 +9,18 @@ use piecework_api::{admission::limit_range, status::Status};
 use piecework_json::Value;
 
 use super::Review;
-use crate::{decoded::Decoded, failure::Outcome};
+use crate::{
+    error::Outcome,
+    storage::{cache::Decoded, lookup},
+};
 
 async fn ranges(review: &Review<'_>) -> Outcome<Vec<Arc<Decoded>>> {
-    if !(review.is("Pod") || review.is("PersistentVolumeClaim")) {
-        return Ok(Vec::new());
-    }
-    super::all(review.state, "v1", "LimitRange", review.namespace).await
+    lookup::all(&review.admission.storage, "v1", "LimitRange", review.namespace).await
 }
 
 pub(super) async fn complete(review: &Review<'_>, object: &mut Value) -> Outcome<()> {
-    if review.is("Pod") {
-        let ranges = ranges(review).await?;
-        limit_range::complete(&ranges.iter().map(|range| &range.object).collect::<Vec<_>>(), object);
-    }
+    let ranges = ranges(review).await?;
+    limit_range::complete(&ranges.iter().map(|range| &range.object).collect::<Vec<_>>(), object);
     Ok(())
 }
 

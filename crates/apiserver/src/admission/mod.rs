@@ -10,44 +10,79 @@ pub(crate) mod certificates;
 mod cluster_ips;
 mod limit_ranges;
 mod mountable_secrets;
+pub(crate) mod namespace_lifecycle;
 mod node_ports;
-mod pod_ranges;
+mod persistent_volumes;
+mod pod_cidrs;
 mod pod_security;
 mod priorities;
 pub(crate) mod quota;
-pub(crate) mod quota_turns;
-mod service_account;
-mod storage;
+mod quota_queue;
+pub(crate) mod service_account;
 pub(crate) mod token_secret;
 pub(crate) mod token_volume;
 mod tolerations;
 pub(crate) mod topology_labels;
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
-pub use tolerations::NodeLossTolerations;
-
-use piecework_api::{
-    defaults,
-    kinds::{self, Kind},
-    node_port,
-};
+use piecework_api::{defaults, kinds::Kind, node_port};
 use piecework_json::Value;
 use piecework_store::{Expect, Op};
 use tokio::sync::MutexGuard;
 
+use self::quota_queue::Turns;
 use crate::{
-    access::{self, nodes},
-    authentication::Identity,
-    decoded::Decoded,
-    failure::Outcome,
-    keys,
-    state::State,
+    authn::Authenticator,
+    authz::{self, Authorizer, nodes},
+    cluster_info::ClusterInfo,
+    error::Outcome,
+    identity::Identity,
+    random::Identifiers,
+    storage::Storage,
+    strategy::{KindStrategy, Plugin},
 };
+
+pub use tolerations::NodeLossTolerations;
+
+/// The configuration, locks and lower layers that admission plugins use.
+pub(crate) struct Admission {
+    storage: Arc<Storage>,
+    authenticator: Arc<Authenticator>,
+    authorizer: Arc<Authorizer>,
+    identifiers: Arc<Identifiers>,
+    cluster: Arc<ClusterInfo>,
+    /// Overrides the default tolerations of new Pods.
+    pub(crate) tolerations: OnceLock<NodeLossTolerations>,
+    quota_turns: Turns,
+    /// Serializes allocations of cluster IPs, node ports and Pod CIDRs.
+    allocation_lock: tokio::sync::Mutex<()>,
+}
+
+impl Admission {
+    pub(crate) fn new(
+        storage: Arc<Storage>,
+        authenticator: Arc<Authenticator>,
+        authorizer: Arc<Authorizer>,
+        identifiers: Arc<Identifiers>,
+        cluster: Arc<ClusterInfo>,
+    ) -> Self {
+        Admission {
+            storage,
+            authenticator,
+            authorizer,
+            identifiers,
+            cluster,
+            tolerations: OnceLock::new(),
+            quota_turns: Turns::default(),
+            allocation_lock: tokio::sync::Mutex::default(),
+        }
+    }
+}
 
 /// One write.
 pub(crate) struct Review<'a> {
-    pub(crate) state: &'a Arc<State>,
+    pub(crate) admission: &'a Admission,
     pub(crate) by: &'a Identity,
     pub(crate) kind: &'static Kind,
     pub(crate) namespace: Option<&'a str>,
@@ -59,9 +94,8 @@ pub(crate) struct Review<'a> {
 }
 
 impl Review<'_> {
-    /// Whether it is this kind of the core group.
-    fn is(&self, kind: &str) -> bool {
-        self.kind.group.is_empty() && self.kind.kind == kind
+    fn plugins(&self) -> &'static [Plugin] {
+        KindStrategy::for_kind(self.kind).admission
     }
 }
 
@@ -77,68 +111,93 @@ pub(crate) struct Turn<'a> {
 }
 
 /// None for a write that takes nothing unique. `old`: None for a new object.
-pub(crate) async fn turn<'a>(state: &'a State, kind: &Kind, object: &Value, old: Option<&Value>) -> Outcome<Option<Turn<'a>>> {
-    let chooses = match kind.kind {
-        "Service" => cluster_ips::asks(old) || node_port::asks(object, old),
-        "Node" => pod_ranges::asks(object, old),
+pub(crate) async fn turn<'a>(admission: &'a Admission, kind: &Kind, object: &Value, old: Option<&Value>) -> Outcome<Option<Turn<'a>>> {
+    let chooses = KindStrategy::for_kind(kind).admission.iter().any(|plugin| match plugin {
+        Plugin::ClusterIp => cluster_ips::asks(old),
+        Plugin::NodePort => node_port::asks(object, old),
+        Plugin::PodCidr => pod_cidrs::asks(object, old),
         _ => false,
-    };
+    });
     if !chooses {
         return Ok(None);
     }
-    let guard = state.turn.lock().await;
-    let (last, _) = state.store.get(TURN).await?;
+    let guard = admission.allocation_lock.lock().await;
+    let (last, _) = admission.storage.store.get(TURN).await?;
     let expect = last.map_or(Expect::Absent, |entry| Expect::Revision(entry.mod_revision));
-    let op = Op::Put { key: TURN.into(), expect, value: state.identifiers.uid().into() };
+    let op = Op::Put { key: TURN.into(), expect, value: admission.identifiers.uid().into() };
     Ok(Some(Turn { op, _guard: guard }))
 }
 
 /// On a new object that has its defaults: what the strategy would otherwise fill in, or derives something from.
 pub(crate) async fn decide(review: &Review<'_>, object: &mut Value) -> Outcome<()> {
-    priorities::complete(review, object).await?;
-    limit_ranges::complete(review, object).await?;
-    storage::complete(review, object).await?;
-    certificates::complete(review, object);
-    tolerations::complete(review, object);
+    for plugin in review.plugins() {
+        match plugin {
+            Plugin::Priority => priorities::complete(review, object).await?,
+            Plugin::LimitRangeDefaults => limit_ranges::complete(review, object).await?,
+            Plugin::VolumeClaim => persistent_volumes::complete_claim(review, object).await?,
+            Plugin::VolumeProtection => persistent_volumes::protect_volume(object),
+            Plugin::CertificateRequest => certificates::complete(review, object),
+            Plugin::DefaultTolerations => tolerations::complete(review, object),
+            _ => {}
+        }
+    }
     allocate(review, object).await
 }
 
 /// With its turn: what a new object must have for itself alone, or a changed one did not need before.
 pub(crate) async fn allocate(review: &Review<'_>, object: &mut Value) -> Outcome<()> {
-    cluster_ips::complete(review, object).await?;
-    node_ports::complete(review, object).await
+    for plugin in review.plugins() {
+        match plugin {
+            Plugin::ClusterIp => cluster_ips::complete(review, object).await?,
+            Plugin::NodePort => node_ports::complete(review, object).await?,
+            _ => {}
+        }
+    }
+    Ok(())
+}
+
+/// Reports whether a new object refers to a default object that its namespace lacks.
+#[derive(Clone, Copy, PartialEq, Eq)]
+#[must_use]
+pub(crate) enum NamespaceDefaults {
+    Sufficient,
+    /// The caller must create the default ServiceAccount and the root CA ConfigMap.
+    Missing,
 }
 
 /// Before validation, of new objects: fills in what other objects decide.
-pub(crate) async fn complete(review: &Review<'_>, object: &mut Value) -> Outcome<()> {
-    service_account::complete(review, object).await?;
-    token_secret::complete(review, object).await?;
-    if review.is("Pod") {
-        let labels = topology_labels::of(review.state, object["spec"]["nodeName"].as_str().unwrap_or_default()).await?;
-        topology_labels::copy(&labels, object);
+pub(crate) async fn complete(review: &Review<'_>, object: &mut Value) -> Outcome<NamespaceDefaults> {
+    let mut namespace_defaults = NamespaceDefaults::Sufficient;
+    for plugin in review.plugins() {
+        match plugin {
+            Plugin::ServiceAccount => namespace_defaults = service_account::complete(review, object).await?,
+            Plugin::TokenSecret => token_secret::complete(review, object).await?,
+            Plugin::TopologyLabels => {
+                let labels =
+                    topology_labels::of(&review.admission.storage, object["spec"]["nodeName"].as_str().unwrap_or_default()).await?;
+                topology_labels::copy(&labels, object);
+            }
+            _ => {}
+        }
     }
     defaults::apply(review.kind, object);
-    Ok(())
+    Ok(namespace_defaults)
 }
 
 /// After validation, of new and changed objects. Out: warnings.
 pub(crate) async fn check(review: &Review<'_>, object: &Value) -> Outcome<Vec<String>> {
-    if review.old.is_none() {
-        limit_ranges::check(review, object).await?;
+    for plugin in review.plugins() {
+        match plugin {
+            Plugin::LimitRanger if review.old.is_none() => limit_ranges::check(review, object).await?,
+            Plugin::MountableSecrets => mountable_secrets::check(review, object).await?,
+            Plugin::VolumeClaim => persistent_volumes::check(review, object)?,
+            Plugin::SingleDefaultPriority => priorities::one_default(review, object).await?,
+            Plugin::CertificateRequest => certificates::check(review, object)?,
+            Plugin::PodCidr => pod_cidrs::check(review, object).await?,
+            _ => {}
+        }
     }
-    mountable_secrets::check(review, object).await?;
-    storage::check(review, object)?;
-    priorities::one_default(review, object).await?;
-    certificates::check(review, object)?;
-    pod_ranges::check(review, object).await?;
     nodes::check_write(review.by, review.kind, review.old, object)?;
-    access::check_escalation(review.state, review.by, review.kind, review.old, object).await?;
+    authz::check_escalation(&review.admission.authorizer, review.by, review.kind, review.old, object).await?;
     pod_security::check(review, object).await
-}
-
-/// All objects of a kind in a namespace (or cluster-wide).
-pub(crate) async fn all(state: &State, api_version: &str, kind: &str, namespace: Option<&str>) -> Outcome<Vec<Arc<Decoded>>> {
-    let Some(kind) = kinds::by_kind(api_version, kind) else { return Ok(Vec::new()) };
-    let page = state.store.list(&keys::collection(kind, namespace), None, 0, None).await?;
-    page.entries.iter().map(|entry| state.decoded.get(kind, entry)).collect()
 }

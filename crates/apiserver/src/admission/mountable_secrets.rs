@@ -7,18 +7,15 @@ use piecework_api::{kinds, status::Status};
 use piecework_json::Value;
 
 use super::Review;
-use crate::{failure::Outcome, get};
+use crate::{error::Outcome, storage::lookup};
 
 const ENFORCE: &str = "kubernetes.io/enforce-mountable-secrets";
 
 pub(super) async fn check(review: &Review<'_>, pod: &Value) -> Outcome<()> {
-    if !review.is("Pod") {
-        return Ok(());
-    }
     let named = named(&pod["spec"], review.old.map(|old| &old["spec"]));
     let (Some(accounts), false) = (kinds::by_kind("v1", "ServiceAccount"), named.is_empty()) else { return Ok(()) };
-    let name = pod["spec"]["serviceAccountName"].as_str().unwrap_or(crate::bootstrap::ACCOUNT);
-    let Some(account) = get::find(review.state, accounts, review.namespace, name).await? else { return Ok(()) };
+    let name = pod["spec"]["serviceAccountName"].as_str().unwrap_or(super::service_account::ACCOUNT);
+    let Some(account) = lookup::find(&review.admission.storage, accounts, review.namespace, name).await? else { return Ok(()) };
     // What Go takes for true.
     if !matches!(account.object["metadata"]["annotations"][ENFORCE].as_str(), Some("1" | "t" | "T" | "true" | "True" | "TRUE")) {
         return Ok(());

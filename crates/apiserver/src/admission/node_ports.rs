@@ -7,14 +7,14 @@ use piecework_api::{meta, node_port, status::Status};
 use piecework_json::Value;
 
 use super::Review;
-use crate::failure::Outcome;
+use crate::{error::Outcome, storage::lookup};
 
 /// On a new or changed Service, whose write has its turn already.
 pub(super) async fn complete(review: &Review<'_>, object: &mut Value) -> Outcome<()> {
-    if !review.is("Service") || !node_port::asks(object, review.old) {
+    if !node_port::asks(object, review.old) {
         return Ok(());
     }
-    let services = super::all(review.state, "v1", "Service", None).await?;
+    let services = lookup::all(&review.admission.storage, "v1", "Service", None).await?;
     let place = |service: &Value| (meta::namespace(service).to_owned(), meta::name(service).to_owned());
     // One of the same name is this one as it was, or the reason why there will be no second.
     let own = place(object);
@@ -22,7 +22,7 @@ pub(super) async fn complete(review: &Review<'_>, object: &mut Value) -> Outcome
     if let Some(error) = node_port::refusal(object, &used) {
         return Err(Status::invalid(review.kind, review.asked, vec![error]).into());
     }
-    let random = review.state.identifiers.between(0, u64::from(u32::MAX));
+    let random = review.admission.identifiers.between(0, u64::from(u32::MAX));
     if !node_port::choose(object, used, u32::try_from(random).unwrap_or_default()) {
         return Err(Status::internal("failed to allocate a nodePort: range is full").into());
     }

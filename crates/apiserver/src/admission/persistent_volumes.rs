@@ -10,26 +10,26 @@ use piecework_api::{
 use piecework_json::Value;
 
 use super::Review;
-use crate::failure::Outcome;
+use crate::{error::Outcome, storage::lookup};
 
 /// Upstream's names.
 const CLAIM_PROTECTION: &str = "kubernetes.io/pvc-protection";
 const VOLUME_PROTECTION: &str = "kubernetes.io/pv-protection";
 
-pub(super) async fn complete(review: &Review<'_>, object: &mut Value) -> Outcome<()> {
-    if review.is("PersistentVolumeClaim") {
-        let classes = super::all(review.state, "storage.k8s.io/v1", "StorageClass", None).await?;
-        let classes: Vec<&Value> = classes.iter().map(|class| &class.object).collect();
-        storage_class::complete(&classes, object);
-        storage_class::protect(object, CLAIM_PROTECTION);
-    } else if review.is("PersistentVolume") {
-        storage_class::protect(object, VOLUME_PROTECTION);
-    }
+pub(super) async fn complete_claim(review: &Review<'_>, object: &mut Value) -> Outcome<()> {
+    let classes = lookup::all(&review.admission.storage, "storage.k8s.io/v1", "StorageClass", None).await?;
+    let classes: Vec<&Value> = classes.iter().map(|class| &class.object).collect();
+    storage_class::complete(&classes, object);
+    storage_class::protect(object, CLAIM_PROTECTION);
     Ok(())
 }
 
+pub(super) fn protect_volume(object: &mut Value) {
+    storage_class::protect(object, VOLUME_PROTECTION);
+}
+
 pub(super) fn check(review: &Review<'_>, object: &Value) -> Outcome<()> {
-    let grows = review.is("PersistentVolumeClaim") && review.old.is_some_and(|old| requested(object) > requested(old));
+    let grows = review.old.is_some_and(|old| requested(object) > requested(old));
     if !grows {
         return Ok(());
     }

@@ -11,8 +11,8 @@ use piecework_api::{
 };
 use piecework_json::Value;
 
-use super::{Review, all};
-use crate::{access::nodes, failure::Outcome};
+use super::Review;
+use crate::{error::Outcome, identity::node_name, storage::lookup::all};
 
 /// Whether it is IPv6, the first address, the bits that count.
 type Range = (bool, u128, u32);
@@ -28,9 +28,6 @@ pub(super) fn asks(node: &Value, old: Option<&Value>) -> bool {
 }
 
 pub(super) async fn check(review: &Review<'_>, object: &Value) -> Outcome<()> {
-    if !review.is("Node") {
-        return Ok(());
-    }
     let changed = |part: &str, field: &str| review.old.is_none_or(|old| old[part][field] != object[part][field]);
     let wanted = if changed("spec", "podCIDRs") { ranges(object) } else { Vec::new() };
     let moved = if changed("status", "addresses") { addresses(object) } else { Vec::new() };
@@ -41,11 +38,13 @@ pub(super) async fn check(review: &Review<'_>, object: &Value) -> Outcome<()> {
         let error = FieldError::invalid(format!("{part}.{field}"), object[part][field].clone(), why);
         Err(Status::invalid(review.kind, meta::name(object), vec![error]).into())
     };
-    let server = review.state.advertise.parse().ok().map(|address: SocketAddr| only(address.ip()));
-    if let Some(why) = wanted.iter().find_map(|range| fault(*range, nodes::name_of(review.by).is_some(), server)) {
+    let server = review.admission.cluster.advertise.parse().ok().map(|address: SocketAddr| only(address.ip()));
+    if let Some(why) = wanted.iter().find_map(|range| fault(*range, node_name(review.by).is_some(), server)) {
         return refuse("spec", "podCIDRs", why.to_owned());
     }
-    for other in all(review.state, "v1", "Node", None).await?.iter().filter(|other| meta::name(&other.object) != meta::name(object)) {
+    for other in
+        all(&review.admission.storage, "v1", "Node", None).await?.iter().filter(|other| meta::name(&other.object) != meta::name(object))
+    {
         let (taken, name) = (ranges(&other.object), meta::name(&other.object));
         if meet(&wanted, &taken) {
             return refuse("spec", "podCIDRs", format!("has addresses in common with those of node {name:?}"));

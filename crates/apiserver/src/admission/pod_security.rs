@@ -12,16 +12,21 @@ use piecework_api::{
 use piecework_json::Value;
 
 use super::Review;
-use crate::{failure::Outcome, get};
+use crate::{
+    error::Outcome,
+    storage::lookup,
+    strategy::{KindStrategy, PodSecurity},
+};
 
 /// Pods that a stricter namespace is compared with, at most (upstream's number).
 const JUDGED_PODS: usize = 3000;
 
 pub(super) async fn check(review: &Review<'_>, object: &Value) -> Outcome<Vec<String>> {
-    if review.is("Namespace") {
+    let Some(scope) = KindStrategy::for_kind(review.kind).pod_security else { return Ok(Vec::new()) };
+    if scope == PodSecurity::NamespaceLabels {
         return labels(review, object).await;
     }
-    let Some((template, is_pod)) = template(review, object) else { return Ok(Vec::new()) };
+    let Some((template, is_pod)) = template(review, scope, object) else { return Ok(Vec::new()) };
     let Some(namespace) = namespace(review).await? else { return Ok(Vec::new()) };
     let violations = |policy: &pod_security::Policy| {
         pod_security::told(&pod_security::violations(policy.level, &template["metadata"], &template["spec"]))
@@ -50,7 +55,7 @@ async fn labels(review: &Review<'_>, namespace: &Value) -> Outcome<Vec<String>> 
     if new.level == pod_security::Level::Privileged || new == old || (new.version == old.version && new.level < old.level) {
         return Ok(Vec::new());
     }
-    let pods = super::all(review.state, "v1", "Pod", Some(meta::name(namespace))).await?;
+    let pods = lookup::all(&review.admission.storage, "v1", "Pod", Some(meta::name(namespace))).await?;
     let found = |pod: &Value| pod_security::violations(new.level, &pod["metadata"], &pod["spec"]);
     let judged: Vec<_> = pods.iter().take(JUDGED_PODS).map(|pod| (meta::name(&pod.object), found(&pod.object))).collect();
     let mut warnings = pod_security::existing(meta::name(namespace), &new, &judged);
@@ -63,12 +68,13 @@ async fn labels(review: &Review<'_>, namespace: &Value) -> Outcome<Vec<String>> 
 
 /// What has `metadata` and `spec` of a Pod, and whether it is one. Of a Pod that is there only its images can change what a level says; a
 /// write of a Job's status is nobody's who could heed a warning.
-fn template<'v>(review: &Review<'_>, object: &'v Value) -> Option<(&'v Value, bool)> {
-    match review.kind.kind {
-        "Pod" if review.old.is_none_or(|old| old["spec"] != object["spec"] && images(old) != images(object)) => Some((object, true)),
-        "Job" if review.old.is_none_or(|old| old["status"] == object["status"]) => Some((&object["spec"]["template"], false)),
-        "CronJob" if review.old.is_none_or(|old| old["status"] == object["status"]) => {
-            Some((&object["spec"]["jobTemplate"]["spec"]["template"], false))
+fn template<'v>(review: &Review<'_>, scope: PodSecurity, object: &'v Value) -> Option<(&'v Value, bool)> {
+    match scope {
+        PodSecurity::Pod if review.old.is_none_or(|old| old["spec"] != object["spec"] && images(old) != images(object)) => {
+            Some((object, true))
+        }
+        PodSecurity::Template(pointer) if review.old.is_none_or(|old| old["status"] == object["status"]) => {
+            Some((object.pointer(pointer)?, false))
         }
         _ => None,
     }
@@ -84,7 +90,7 @@ fn images(pod: &Value) -> Vec<&Value> {
 async fn namespace(review: &Review<'_>) -> Outcome<Option<Value>> {
     let Some(kind) = kinds::by_kind("v1", "Namespace") else { return Ok(None) };
     let Some(name) = review.namespace else { return Ok(None) };
-    let Some(decoded) = get::find(review.state, kind, None, name).await? else { return Ok(None) };
+    let Some(decoded) = lookup::find(&review.admission.storage, kind, None, name).await? else { return Ok(None) };
     let labels = decoded.object["metadata"]["labels"].as_object();
     let speaks = labels.is_some_and(|labels| labels.keys().any(|key| key.starts_with("pod-security.kubernetes.io/")));
     Ok(speaks.then(|| decoded.object.clone()))

@@ -7,24 +7,21 @@ use piecework_api::{admission::priority, meta, status::Status};
 use piecework_json::Value;
 
 use super::Review;
-use crate::failure::Outcome;
+use crate::{error::Outcome, storage::lookup};
 
 pub(super) async fn complete(review: &Review<'_>, object: &mut Value) -> Outcome<()> {
-    if !review.is("Pod") {
-        return Ok(());
-    }
-    let classes = super::all(review.state, "scheduling.k8s.io/v1", "PriorityClass", None).await?;
+    let classes = lookup::all(&review.admission.storage, "scheduling.k8s.io/v1", "PriorityClass", None).await?;
     let classes: Vec<&Value> = classes.iter().map(|class| &class.object).collect();
     priority::complete(&classes, object).map_err(|why| Status::forbidden(review.kind, review.asked, &why).into())
 }
 
 /// Only one class can be the default; on update too.
 pub(super) async fn one_default(review: &Review<'_>, object: &Value) -> Outcome<()> {
-    let (kind, state) = (review.kind, review.state);
-    if kind.kind != "PriorityClass" || object["globalDefault"] != true {
+    let (kind, admission) = (review.kind, review.admission);
+    if object["globalDefault"] != true {
         return Ok(());
     }
-    let classes = super::all(state, "scheduling.k8s.io/v1", "PriorityClass", None).await?;
+    let classes = lookup::all(&admission.storage, "scheduling.k8s.io/v1", "PriorityClass", None).await?;
     let other =
         classes.iter().map(|class| &class.object).find(|class| class["globalDefault"] == true && meta::name(class) != meta::name(object));
     let Some(other) = other else { return Ok(()) };

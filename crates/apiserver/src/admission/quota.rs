@@ -2,7 +2,7 @@
 //!
 //! In: an object before and after a write. Out: the writes to `status.used` of the quotas that count it, for the same transaction, or 403.
 //! Never: a charge that is committed without its object, or an object without its charge: concurrent writers cannot overshoot.
-//! Writers that change what a namespace uses take turns (`quota_turns`); others never wait.
+//! Writers that change what a namespace uses take turns (`quota_queue`); others never wait.
 
 use std::sync::Arc;
 
@@ -18,8 +18,15 @@ use piecework_api::{
 use piecework_json::Value;
 use piecework_store::Expect;
 
-use super::quota_turns::{Charge, Charged, Turn};
-use crate::{decoded::Decoded, failure::Outcome, keys, state::State};
+use super::{
+    Admission,
+    quota_queue::{Charge, Charged, Turn},
+};
+use crate::{
+    error::Outcome,
+    storage::{cache::Decoded, keys, lookup},
+    strategy::{KindStrategy, QuotaPolicy},
+};
 
 /// What a write does to one object.
 #[derive(Clone, Copy)]
@@ -39,13 +46,15 @@ impl Change<'_> {
 }
 
 /// Charges every quota of the namespace. 403 when one of them has no room.
-pub(crate) async fn charge<'s>(state: &'s State, change: Change<'_>) -> Outcome<Charge<'s>> {
-    let Some(namespace) = change.namespace.filter(|_| change.kind.kind != "Event") else { return Ok(Charge::default()) };
+pub(crate) async fn charge<'s>(admission: &'s Admission, change: Change<'_>) -> Outcome<Charge<'s>> {
+    let Some(namespace) = change.namespace.filter(|_| KindStrategy::for_kind(change.kind).quota != QuotaPolicy::Exempt) else {
+        return Ok(Charge::default());
+    };
     let concerns = |quota: &Decoded| {
         let share = |object| quota::share(&quota.object, change.kind, object);
         !is_itself(change, &quota.object) && share(change.old) != share(change.new)
     };
-    let found = quotas(state, namespace).await?;
+    let found = quotas(admission, namespace).await?;
     let refused = |why: String| Status::forbidden(change.kind, change.asked, &why);
     if let Some(new) = change.new {
         // A deadline that is added brings a Pod into another scope.
@@ -55,9 +64,9 @@ pub(crate) async fn charge<'s>(state: &'s State, change: Change<'_>) -> Outcome<
     if !found.iter().any(|quota| concerns(quota)) {
         return Ok(Charge::default());
     }
-    let mut turn = state.quota_turns.take(namespace).await;
+    let mut turn = admission.quota_turns.take(namespace).await;
     if turn.follows_another() {
-        let found = quotas(state, namespace).await?;
+        let found = quotas(admission, namespace).await?;
         let charged = found.iter().filter(|quota| concerns(quota)).map(|quota| on_top(&turn, &quota.object, change)).collect();
         if let Some(charged) = charged {
             return Ok(turn.charge(charged).await);
@@ -66,11 +75,11 @@ pub(crate) async fn charge<'s>(state: &'s State, change: Change<'_>) -> Outcome<
     // Only what is stored can be a reason to refuse: a charge that is under way may fail.
     turn.settle().await;
     let mut charged = Vec::new();
-    for found in quotas(state, namespace).await?.iter().filter(|quota| concerns(quota)) {
+    for found in quotas(admission, namespace).await?.iter().filter(|quota| concerns(quota)) {
         let mut quota = found.object.clone();
         let revision = meta::resource_version(&quota).parse().map_err(|_| Status::internal("a stored quota without resourceVersion"))?;
         if !quota::counted(&quota) {
-            quota["status"] = quota::status(&quota, &count(state, &quota, namespace).await?);
+            quota["status"] = quota::status(&quota, &count(admission, &quota, namespace).await?);
         }
         if let Some(used) = quota::charge(&quota, change.kind, change.old, change.new).map_err(refused)? {
             charged.push(write(&quota, Expect::Revision(revision), &used));
@@ -87,20 +96,20 @@ fn on_top(turn: &Turn<'_>, quota: &Value, change: Change<'_>) -> Option<Charged>
 }
 
 /// Whether `charge` would have to see the object.
-pub(crate) async fn any(state: &State, namespace: Option<&str>) -> Outcome<bool> {
+pub(crate) async fn any(admission: &Admission, namespace: Option<&str>) -> Outcome<bool> {
     Ok(match namespace {
-        Some(namespace) => !quotas(state, namespace).await?.is_empty(),
+        Some(namespace) => !quotas(admission, namespace).await?.is_empty(),
         None => false,
     })
 }
 
-async fn quotas(state: &State, namespace: &str) -> Outcome<Vec<Arc<Decoded>>> {
-    super::all(state, "v1", "ResourceQuota", Some(namespace)).await
+async fn quotas(admission: &Admission, namespace: &str) -> Outcome<Vec<Arc<Decoded>>> {
+    lookup::all(&admission.storage, "v1", "ResourceQuota", Some(namespace)).await
 }
 
 /// A quota is not charged for what is written to itself.
 fn is_itself(change: Change<'_>, quota: &Value) -> bool {
-    change.kind.kind == "ResourceQuota" && change.name() == meta::name(quota)
+    KindStrategy::for_kind(change.kind).quota == QuotaPolicy::ChargedToOthers && change.name() == meta::name(quota)
 }
 
 fn key(quota: &Value) -> String {
@@ -115,10 +124,10 @@ fn write(quota: &Value, expect: Expect, used: &Amounts) -> Charged {
 }
 
 /// What a quota that nobody has counted yet would show.
-async fn count(state: &State, quota: &Value, namespace: &str) -> Outcome<Amounts> {
+async fn count(admission: &Admission, quota: &Value, namespace: &str) -> Outcome<Amounts> {
     let mut used = Amounts::new();
     for kind in kinds::kinds().iter().filter(|kind| quota::may_count(quota, kind)) {
-        let page = state.store.list(&keys::collection(kind, Some(namespace)), None, 0, None).await?;
+        let page = admission.storage.store.list(&keys::collection(kind, Some(namespace)), None, 0, None).await?;
         for entry in &page.entries {
             let object = keys::decode(kind, entry)?;
             pod_resources::add(&mut used, &quota::share(quota, kind, Some(&object)));

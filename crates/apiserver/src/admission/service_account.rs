@@ -6,20 +6,24 @@
 use piecework_api::{kinds, status::Status};
 use piecework_json::Value;
 
-use super::{Review, token_volume};
-use crate::{bootstrap, decoded::Decoded, failure::Outcome, get};
+use super::{NamespaceDefaults, Review, token_volume};
+use crate::{
+    error::Outcome,
+    storage::{cache::Decoded, lookup},
+};
 
-/// Refuses a Pod whose account is missing. The namespace's own account is made on the spot: between the answer to a namespace's creation
-/// and its getting them, or after somebody deleted the account, no Pod is refused for it.
-pub(super) async fn complete(review: &Review<'_>, pod: &mut Value) -> Outcome<()> {
-    let (Some(namespace), true) = (review.namespace, review.kind.kind == "Pod" && review.kind.group.is_empty()) else { return Ok(()) };
-    let Some(accounts) = kinds::by_kind("v1", "ServiceAccount") else { return Ok(()) };
-    let state = review.state;
-    let name = pod["spec"]["serviceAccountName"].as_str().unwrap_or(bootstrap::ACCOUNT).to_owned();
-    let account = match get::find(state, accounts, Some(namespace), &name).await? {
+/// Rejects a Pod whose ServiceAccount does not exist. A missing `default` account is reported
+/// to the caller instead: it is briefly absent in a new namespace or after being deleted.
+pub(super) async fn complete(review: &Review<'_>, pod: &mut Value) -> Outcome<NamespaceDefaults> {
+    let mut defaults = NamespaceDefaults::Sufficient;
+    let Some(namespace) = review.namespace else { return Ok(defaults) };
+    let Some(accounts) = kinds::by_kind("v1", "ServiceAccount") else { return Ok(defaults) };
+    let admission = review.admission;
+    let name = pod["spec"]["serviceAccountName"].as_str().unwrap_or(ACCOUNT).to_owned();
+    let account = match lookup::find(&admission.storage, accounts, Some(namespace), &name).await? {
         Some(account) => account,
-        None if name == bootstrap::ACCOUNT => {
-            add_missing(review, namespace).await?;
+        None if name == ACCOUNT => {
+            defaults = NamespaceDefaults::Missing;
             Decoded::unstored(Value::Null)
         }
         None => {
@@ -27,23 +31,24 @@ pub(super) async fn complete(review: &Review<'_>, pod: &mut Value) -> Outcome<()
             return Err(Status::forbidden(review.kind, review.asked, &why).into());
         }
     };
-    let Some(spec) = pod.get_mut("spec").filter(|spec| spec.is_object()) else { return Ok(()) };
+    let Some(spec) = pod.get_mut("spec").filter(|spec| spec.is_object()) else { return Ok(defaults) };
     let own = spec["automountServiceAccountToken"].as_bool();
-    if own.or_else(|| account.object["automountServiceAccountToken"].as_bool()).unwrap_or(true) && token_volume::mount(state, spec) {
-        let maps = kinds::by_kind("v1", "ConfigMap").filter(|_| state.root_ca.get().is_some());
+    if own.or_else(|| account.object["automountServiceAccountToken"].as_bool()).unwrap_or(true) && token_volume::mount(admission, spec) {
+        let maps = kinds::by_kind("v1", "ConfigMap").filter(|_| admission.cluster.root_ca.get().is_some());
         if let Some(maps) = maps
-            && get::find(state, maps, Some(namespace), bootstrap::ROOT_CA).await?.is_none()
+            && lookup::find(&admission.storage, maps, Some(namespace), ROOT_CA).await?.is_none()
         {
-            add_missing(review, namespace).await?;
+            defaults = NamespaceDefaults::Missing;
         }
     }
     let credentials = &account.object["imagePullSecrets"];
     if spec["imagePullSecrets"].as_array().is_none_or(Vec::is_empty) && credentials.as_array().is_some_and(|list| !list.is_empty()) {
         spec["imagePullSecrets"] = credentials.clone();
     }
-    Ok(())
+    Ok(defaults)
 }
 
-async fn add_missing(review: &Review<'_>, namespace: &str) -> Outcome<()> {
-    if review.dry_run { Ok(()) } else { Box::pin(bootstrap::add_default_objects(review.state, namespace)).await }
-}
+/// The ServiceAccount of Pods that name none.
+pub(crate) const ACCOUNT: &str = "default";
+
+pub(crate) const ROOT_CA: &str = "kube-root-ca.crt";

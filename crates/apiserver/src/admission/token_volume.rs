@@ -6,7 +6,7 @@
 use piecework_api::names;
 use piecework_json::{Value, json};
 
-use crate::{bootstrap, state::State};
+use super::{Admission, service_account};
 
 /// Where clients inside a Pod look for their token, the CA and the namespace.
 const MOUNT_PATH: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
@@ -16,10 +16,10 @@ const VOLUME_PREFIX: &str = "kube-api-access-";
 pub const POD_TOKEN_SECONDS: i64 = 3607;
 
 /// Mounts the token where a container has nothing at that path. Out: whether there was need for it.
-pub(super) fn mount(state: &State, spec: &mut Value) -> bool {
+pub(super) fn mount(admission: &Admission, spec: &mut Value) -> bool {
     let mut named = spec["volumes"].as_array().into_iter().flatten().filter_map(|volume| volume["name"].as_str());
     let existing = named.find(|name| name.starts_with(VOLUME_PREFIX)).map(str::to_owned);
-    let name = existing.clone().unwrap_or_else(|| names::generate(VOLUME_PREFIX, state.identifiers.suffix()));
+    let name = existing.clone().unwrap_or_else(|| names::generate(VOLUME_PREFIX, admission.identifiers.suffix()));
     let mut needed = false;
     for list in ["initContainers", "containers"] {
         for container in spec.get_mut(list).and_then(Value::as_array_mut).into_iter().flatten() {
@@ -43,7 +43,7 @@ pub(super) fn mount(state: &State, spec: &mut Value) -> bool {
 fn volume(name: &str) -> Value {
     json!({"name": name, "projected": {"sources": [
         {"serviceAccountToken": {"expirationSeconds": POD_TOKEN_SECONDS, "path": "token"}},
-        {"configMap": {"name": bootstrap::ROOT_CA, "items": [{"key": "ca.crt", "path": "ca.crt"}]}},
+        {"configMap": {"name": service_account::ROOT_CA, "items": [{"key": "ca.crt", "path": "ca.crt"}]}},
         {"downwardAPI": {"items": [{"path": "namespace", "fieldRef": {"apiVersion": "v1", "fieldPath": "metadata.namespace"}}]}},
     ]}})
 }

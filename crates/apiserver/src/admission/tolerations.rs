@@ -15,11 +15,11 @@ pub struct NodeLossTolerations {
 }
 
 pub(super) fn complete(review: &Review<'_>, object: &mut Value) {
-    if !review.is("Pod") || !object["spec"].is_object() {
+    if !object["spec"].is_object() {
         return;
     }
     // Without a word of the administrator's, the strategy adds the default.
-    let Some(wanted) = review.state.tolerations.get() else { return };
+    let Some(wanted) = review.admission.tolerations.get() else { return };
     let mut tolerations = object["spec"]["tolerations"].as_array().cloned().unwrap_or_default();
     for (key, seconds) in [("node.kubernetes.io/not-ready", wanted.not_ready), ("node.kubernetes.io/unreachable", wanted.unreachable)] {
         let text = |toleration: &Value, field: &str| toleration[field].as_str().unwrap_or("").to_owned();

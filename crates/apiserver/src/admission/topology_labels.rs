@@ -5,16 +5,19 @@
 use piecework_api::kinds;
 use piecework_json::Value;
 
-use crate::{failure::Outcome, get, state::State};
+use crate::{
+    error::Outcome,
+    storage::{Storage, lookup},
+};
 
 const COPIED: [&str; 2] = ["topology.kubernetes.io/region", "topology.kubernetes.io/zone"];
 
 pub(crate) type Labels = Vec<(&'static str, Value)>;
 
 /// `node`: "" for none. A node that does not exist has no labels.
-pub(crate) async fn of(state: &State, node: &str) -> Outcome<Labels> {
+pub(crate) async fn of(storage: &Storage, node: &str) -> Outcome<Labels> {
     let Some(nodes) = kinds::by_kind("v1", "Node").filter(|_| !node.is_empty()) else { return Ok(Labels::new()) };
-    let Some(node) = get::find(state, nodes, None, node).await? else { return Ok(Labels::new()) };
+    let Some(node) = lookup::find(storage, nodes, None, node).await? else { return Ok(Labels::new()) };
     Ok(COPIED.into_iter().filter_map(|key| Some((key, node.object["metadata"]["labels"].get(key)?.clone()))).collect())
 }
 

@@ -8,13 +8,14 @@ use piecework_api::{
     kinds, meta,
 };
 
-use crate::{authentication::Identity, failure::Outcome, get, state::State};
+use super::Authenticator;
+use crate::{error::Outcome, identity::Identity, storage::lookup};
 
 /// Who the holder is, or why it is nobody.
-pub(crate) async fn authenticate(state: &State, shown: &Token) -> Outcome<Result<Identity, String>> {
+pub(crate) async fn authenticate(authenticator: &Authenticator, shown: &Token) -> Outcome<Result<Identity, String>> {
     let Some(kind) = kinds::by_kind("v1", "Secret") else { return Ok(Err("there are no Secrets".into())) };
     let name = format!("{SECRET_PREFIX}{}", shown.id);
-    let Some(secret) = get::find(state, kind, Some(NAMESPACE), &name).await? else {
+    let Some(secret) = lookup::find(&authenticator.storage, kind, Some(NAMESPACE), &name).await? else {
         return Ok(Err(format!("there is no token {}", shown.id)));
     };
     if meta::deleting(&secret.object) {
@@ -27,7 +28,7 @@ pub(crate) async fn authenticate(state: &State, shown: &Token) -> Outcome<Result
     if !known.token.is(shown) {
         return Ok(Err("its secret part is another".into()));
     }
-    if known.expired(state.now()) {
+    if known.expired(authenticator.storage.now()) {
         return Ok(Err("it has expired".into()));
     }
     if !known.authenticates {

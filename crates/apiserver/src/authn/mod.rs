@@ -1,10 +1,14 @@
 //! Who asks (spec/api.md 7).
 //!
 //! In: the verified client certificate of a connection, a bearer token, or an identity set by this process. Out: an `Identity`; nobody is
-//! `system:anonymous`. Never: an identity taken from a path, a body, or a header other than a token that verifies. Only `serve` and
+//! `system:anonymous`. Never: an identity taken from a path, a body, or a header other than a token that verifies. Only `listener` and
 //! `in_process` vouch for one.
 
-use std::{collections::BTreeMap, sync::Arc};
+mod bootstrap_tokens;
+pub(crate) mod static_tokens;
+pub(crate) mod tokens;
+
+use std::sync::{Arc, OnceLock};
 
 use base64::{Engine, prelude::BASE64_URL_SAFE_NO_PAD};
 use http::{
@@ -12,69 +16,22 @@ use http::{
     header::{AUTHORIZATION, SEC_WEBSOCKET_PROTOCOL},
 };
 use piecework_api::{bootstrap_token::Token, status::Status};
-use piecework_json::{Value, json};
 use x509_parser::prelude::{FromDer, X509Certificate};
 
-use crate::{bootstrap_tokens, failure::Outcome, state::State, tokens};
+use self::static_tokens::StaticTokens;
+use crate::{error::Outcome, identity::Identity, pki::TokenKey, random::Identifiers, storage::Storage};
 
-/// User name of callers who show nothing.
-pub(crate) const ANONYMOUS: &str = "system:anonymous";
-/// Group of callers who show nothing.
-pub(crate) const UNAUTHENTICATED: &str = "system:unauthenticated";
-/// Group of everyone who is known.
-pub(crate) const AUTHENTICATED: &str = "system:authenticated";
-
-/// Who asks. In-process clients carry it as a request extension; over TLS it comes from the client certificate or a bearer token.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Identity {
-    /// `system:admin`, `system:node:NAME`, ...
-    pub user: String,
-    /// `system:authenticated`, which everyone has who is known, is added where an identity comes in.
-    pub groups: Vec<String>,
-    /// Of the account behind it; "" where there is none.
-    pub uid: String,
-    /// What else the credential says.
-    pub extra: BTreeMap<String, Vec<String>>,
+/// The keys and tokens that credentials are verified against.
+pub(crate) struct Authenticator {
+    storage: Arc<Storage>,
+    identifiers: Arc<Identifiers>,
+    pub(crate) token_key: TokenKey,
+    pub(crate) static_tokens: OnceLock<StaticTokens>,
 }
 
-impl Identity {
-    /// A user in groups, as a client certificate names one.
-    #[must_use]
-    pub fn new(user: impl Into<String>, groups: &[&str]) -> Self {
-        Identity { user: user.into(), groups: groups.iter().map(|group| (*group).to_owned()).collect(), ..Identity::default() }
-    }
-
-    pub(crate) fn anonymous() -> Self {
-        Identity::new(ANONYMOUS, &[UNAUTHENTICATED])
-    }
-
-    /// The server itself, for what it writes of its own accord.
-    pub(crate) fn server() -> Self {
-        Identity::new("system:apiserver", &["system:masters"])
-    }
-
-    /// With the group that everyone has who is known.
-    pub(crate) fn known(mut self) -> Self {
-        if self.user != ANONYMOUS && !self.in_group(AUTHENTICATED) {
-            self.groups.push(AUTHENTICATED.to_owned());
-        }
-        self
-    }
-
-    pub(crate) fn in_group(&self, group: &str) -> bool {
-        self.groups.iter().any(|own| own == group)
-    }
-
-    /// `UserInfo` of reviews and audit events.
-    pub(crate) fn user_info(&self) -> Value {
-        let mut info = json!({"username": self.user, "groups": self.groups});
-        if !self.uid.is_empty() {
-            info["uid"] = json!(self.uid);
-        }
-        if !self.extra.is_empty() {
-            info["extra"] = json!(self.extra);
-        }
-        info
+impl Authenticator {
+    pub(crate) fn new(storage: Arc<Storage>, identifiers: Arc<Identifiers>, token_key: TokenKey) -> Self {
+        Authenticator { storage, identifiers, token_key, static_tokens: OnceLock::new() }
     }
 }
 
@@ -97,12 +54,16 @@ pub(crate) fn end_of_certificate(der: &[u8]) -> Option<i64> {
 
 /// Who sent a request: the certificate or this process if they say so, else a bearer token, else nobody. 401 for a token that does not
 /// hold.
-pub(crate) async fn authenticate(state: &State, vouched: Option<Arc<Identity>>, headers: &HeaderMap) -> Outcome<Arc<Identity>> {
+pub(crate) async fn authenticate(
+    authenticator: &Authenticator,
+    vouched: Option<Arc<Identity>>,
+    headers: &HeaderMap,
+) -> Outcome<Arc<Identity>> {
     if let Some(identity) = vouched {
         return Ok(identity);
     }
     let Some(token) = bearer(headers) else { return Ok(Identity::anonymous().into()) };
-    match of_token(state, token, &[tokens::ISSUER.to_owned()]).await? {
+    match of_token(authenticator, token, &[tokens::ISSUER.to_owned()]).await? {
         Ok((identity, _)) => Ok(identity.into()),
         Err(why) => {
             tracing::debug!(why, "a bearer token was refused");
@@ -112,12 +73,16 @@ pub(crate) async fn authenticate(state: &State, vouched: Option<Arc<Identity>>, 
 }
 
 /// Who a token stands for, and for which of the audiences; or why for nobody. Tokens that name no audience are for this server.
-pub(crate) async fn of_token(state: &State, token: &str, audiences: &[String]) -> Outcome<Result<(Identity, Vec<String>), String>> {
+pub(crate) async fn of_token(
+    authenticator: &Authenticator,
+    token: &str,
+    audiences: &[String],
+) -> Outcome<Result<(Identity, Vec<String>), String>> {
     let here: Vec<String> = audiences.iter().filter(|audience| *audience == tokens::ISSUER).cloned().collect();
-    let identity = match (state.static_tokens.get().and_then(|tokens| tokens.identity(token)), Token::parse(token)) {
+    let identity = match (authenticator.static_tokens.get().and_then(|tokens| tokens.identity(token)), Token::parse(token)) {
         (Some(identity), _) => Ok(identity.clone()),
-        (None, Some(token)) => bootstrap_tokens::authenticate(state, &token).await?,
-        (None, None) => return tokens::authenticate(state, token, audiences).await,
+        (None, Some(token)) => bootstrap_tokens::authenticate(authenticator, &token).await?,
+        (None, None) => return tokens::authenticate(authenticator, token, audiences).await,
     };
     Ok(match identity {
         Ok(identity) if !here.is_empty() => Ok((identity, here)),

@@ -7,7 +7,7 @@ use std::{collections::BTreeMap, path::Path};
 
 use sha2::{Digest, Sha256};
 
-use crate::{authentication::Identity, start_error::StartError};
+use crate::{error::StartError, identity::Identity};
 
 /// Who the tokens of a file stand for.
 #[derive(Debug, Default)]

@@ -7,7 +7,11 @@ use piecework_api::{
     status::{Details, Status},
 };
 
-use crate::{authentication::Identity, path::ResourcePath, verb::Verb};
+use crate::{
+    identity::Identity,
+    request::{path::ResourcePath, verb::Verb},
+    strategy::KindStrategy,
+};
 
 /// A question to the rules.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -37,7 +41,7 @@ impl ResourceAttributes {
             let terms = field_selector.filter(|_| matches!(verb, "list" | "watch"))?;
             FieldSelector::parse(kind, terms).ok()?.name().filter(|name| !name.is_empty()).map(str::to_owned)
         };
-        let namespace = if kind.group.is_empty() && kind.kind == "Namespace" { &path.name } else { &path.namespace };
+        let namespace = if KindStrategy::for_kind(kind).is_namespace { &path.name } else { &path.namespace };
         ResourceAttributes {
             verb: verb.to_owned(),
             group: kind.group.to_owned(),
@@ -114,7 +118,7 @@ impl Attributes {
 #[allow(clippy::unwrap_used)]
 mod tests {
     use super::*;
-    use crate::path::{Target, parse};
+    use crate::request::path::{Target, parse};
 
     #[test]
     fn table_of_refusals() {

@@ -8,7 +8,7 @@ use piecework_json::{Value, json};
 
 use super::{
     Rule,
-    defaults::{READ, metadata},
+    default_roles::{READ, metadata},
     rbac::GROUP,
 };
 
@@ -76,16 +76,16 @@ impl Grant {
     }
 }
 
-pub(super) fn cluster_roles() -> impl Iterator<Item = Value> {
+pub(crate) fn cluster_roles() -> impl Iterator<Item = Value> {
     grants().filter(|grant| grant.namespace.is_none()).map(|grant| grant.to_role())
 }
 
-pub(super) fn namespaced_roles() -> impl Iterator<Item = Value> {
+pub(crate) fn namespaced_roles() -> impl Iterator<Item = Value> {
     grants().filter(|grant| grant.namespace.is_some()).map(|grant| grant.to_role())
 }
 
 /// ClusterRoleBindings and RoleBindings.
-pub(super) fn bindings() -> impl Iterator<Item = Value> {
+pub(crate) fn bindings() -> impl Iterator<Item = Value> {
     grants().map(|grant| grant.to_binding())
 }
 

@@ -6,8 +6,8 @@
 use piecework_api::{bootstrap_token, certificates::NODES};
 use piecework_json::{Value, json};
 
-use super::{Rule, control_plane, rbac::GROUP};
-use crate::authentication::{ANONYMOUS, AUTHENTICATED, UNAUTHENTICATED};
+use super::{Rule, control_plane_roles, rbac::GROUP};
+use crate::identity::{ANONYMOUS, AUTHENTICATED, UNAUTHENTICATED};
 
 pub(super) const READ: &[&str] = &["get", "list", "watch"];
 const WRITE: &[&str] = &["create", "delete", "deletecollection", "patch", "update"];
@@ -15,10 +15,10 @@ const ALL_VERBS: &[&str] = &["create", "delete", "deletecollection", "get", "lis
 const AGGREGATE: &str = "rbac.authorization.k8s.io/aggregate-to-";
 const CERTIFICATES: &str = "certificates.k8s.io";
 /// While it is "true", rules and subjects that went missing come back at start.
-pub(super) const AUTO_UPDATE: &str = "rbac.authorization.kubernetes.io/autoupdate";
+pub(crate) const AUTO_UPDATE: &str = "rbac.authorization.kubernetes.io/autoupdate";
 
 /// All ClusterRoles; sums of others without their rules.
-pub(super) fn cluster_roles() -> Vec<Value> {
+pub(crate) fn cluster_roles() -> Vec<Value> {
     let mut roles = vec![
         role("cluster-admin", vec![Rule::everything(), Rule::every_path()]),
         role("system:discovery", vec![Rule::of_paths(&["get"], DISCOVERY)]),
@@ -64,12 +64,12 @@ pub(super) fn cluster_roles() -> Vec<Value> {
         part("edit", edit()),
         part("view", view()),
     ];
-    roles.extend(control_plane::cluster_roles());
+    roles.extend(control_plane_roles::cluster_roles());
     roles
 }
 
 /// All ClusterRoleBindings.
-pub(super) fn cluster_role_bindings() -> Vec<Value> {
+pub(crate) fn cluster_role_bindings() -> Vec<Value> {
     vec![
         binding("cluster-admin", &["system:masters"]),
         binding("system:discovery", &[AUTHENTICATED]),
@@ -85,7 +85,7 @@ pub(super) fn cluster_role_bindings() -> Vec<Value> {
 }
 
 /// Roles and RoleBindings inside namespaces.
-pub(super) fn in_namespaces() -> Vec<Value> {
+pub(crate) fn in_namespaces() -> Vec<Value> {
     // Which CA the cluster has is no secret, and signed by every bootstrap token: how a machine finds out that it talks to the right
     // server.
     let name = "piecework:cluster-info";

@@ -1,33 +1,44 @@
 //! Asks the rules whether a request may go on.
 //!
-//! In: a request's identity, target and verb. Out: why it is allowed, or the 403 of spec/api.md 6.8. Never: a rule (those are in `access`);
+//! In: a request's identity, target and verb. Out: why it is allowed, or the 403 of spec/api.md 6.8. Never: a rule (those are in `authz`);
 //! a default of "allowed".
 
 use http::Method;
 use piecework_api::kinds::Kind;
 
+use super::{Attributes, Authorizer, ResourceAttributes};
 use crate::{
-    access::{self, Attributes, ResourceAttributes},
-    failure::Outcome,
-    path::{self, Target},
-    state::Exchange,
-    verb::Verb,
+    authz,
+    error::Outcome,
+    identity,
+    request::{
+        RequestInfo,
+        path::{self, Target},
+        verb::Verb,
+    },
 };
 
 /// Subresources that open a stream into a Pod. Reading one is writing too, so a GET needs both verbs.
 const STREAMS: &[&str] = &["exec", "attach", "portforward"];
 
 /// Why the request may go on. Health is open to everyone who reaches the port.
-pub(crate) async fn authorize(exchange: &Exchange, target: &Target, verb: Verb, method: &Method, path: &str) -> Outcome<String> {
-    if matches!(target, Target::Health { .. }) || access::all_powerful(&exchange.caller) {
+pub(crate) async fn authorize(
+    authorizer: &Authorizer,
+    request: &RequestInfo,
+    target: &Target,
+    verb: Verb,
+    method: &Method,
+    path: &str,
+) -> Outcome<String> {
+    if matches!(target, Target::Health { .. }) || identity::all_powerful(&request.caller) {
         return Ok(String::new());
     }
     let asked = match target {
         Target::Resource(resource) => {
-            let asked = ResourceAttributes::of(verb.name(), resource, exchange.query.text("fieldSelector"));
+            let asked = ResourceAttributes::of(verb.name(), resource, request.query.text("fieldSelector"));
             if verb == Verb::Get && STREAMS.contains(&asked.subresource.as_str()) {
                 let create = ResourceAttributes { verb: Verb::Create.name().to_owned(), ..asked.clone() };
-                demand(exchange, &Attributes::Resource(create)).await?;
+                demand(authorizer, request, &Attributes::Resource(create)).await?;
             }
             Attributes::Resource(asked)
         }
@@ -43,22 +54,28 @@ pub(crate) async fn authorize(exchange: &Exchange, target: &Target, verb: Verb, 
             // Who may use a resource that is not served hears that it is missing (404), not that it is forbidden.
             let unserved = if matches!(target, Target::Unknown) { ResourceAttributes::of_unserved(verb, &canonical) } else { None };
             let asked = Attributes::Path { verb: method.as_str().to_ascii_lowercase(), path: canonical };
-            if let Some(reason) = access::allowed(&exchange.state, &exchange.caller, &asked).await? {
+            if let Some(reason) = authz::allowed(authorizer, &request.caller, &asked).await? {
                 return Ok(reason);
             }
             let Some(unserved) = unserved else {
                 let sent = Attributes::Path { verb: method.as_str().to_ascii_lowercase(), path: path.to_owned() };
-                return Err(sent.refusal(&exchange.caller).into());
+                return Err(sent.refusal(&request.caller).into());
             };
             Attributes::Resource(unserved)
         }
     };
-    demand(exchange, &asked).await
+    demand(authorizer, request, &asked).await
 }
 
 /// An apply that creates needs the right to create as well as that to patch.
-pub(crate) async fn may_create(exchange: &Exchange, kind: &Kind, namespace: Option<&str>, name: &str) -> Outcome<()> {
-    if access::all_powerful(&exchange.caller) {
+pub(crate) async fn may_create(
+    authorizer: &Authorizer,
+    request: &RequestInfo,
+    kind: &Kind,
+    namespace: Option<&str>,
+    name: &str,
+) -> Outcome<()> {
+    if identity::all_powerful(&request.caller) {
         return Ok(());
     }
     let asked = ResourceAttributes {
@@ -69,12 +86,12 @@ pub(crate) async fn may_create(exchange: &Exchange, kind: &Kind, namespace: Opti
         name: name.to_owned(),
         ..ResourceAttributes::default()
     };
-    demand(exchange, &Attributes::Resource(asked)).await.map(|_| ())
+    demand(authorizer, request, &Attributes::Resource(asked)).await.map(|_| ())
 }
 
-async fn demand(exchange: &Exchange, asked: &Attributes) -> Outcome<String> {
-    match access::allowed(&exchange.state, &exchange.caller, asked).await? {
+async fn demand(authorizer: &Authorizer, request: &RequestInfo, asked: &Attributes) -> Outcome<String> {
+    match authz::allowed(authorizer, &request.caller, asked).await? {
         Some(reason) => Ok(reason),
-        None => Err(asked.refusal(&exchange.caller).into()),
+        None => Err(asked.refusal(&request.caller).into()),
     }
 }

@@ -7,14 +7,14 @@
 use piecework_store::{Entry, Error as StoreError, Watch};
 use tokio::sync::{MappedMutexGuard, Mutex, MutexGuard, mpsc::error::TryRecvError};
 
-use crate::{failure::Outcome, state::State};
+use crate::{error::Outcome, storage::Storage};
 
 /// What is built from the entries.
 pub(crate) trait View {
     /// Forgets everything.
     fn clear(&mut self);
     /// The present state of a key; None: it is gone.
-    fn set(&mut self, state: &State, key: &str, entry: Option<&Entry>);
+    fn set(&mut self, storage: &Storage, key: &str, entry: Option<&Entry>);
 }
 
 /// One view for all who ask.
@@ -34,34 +34,34 @@ impl<V: View + Default> Follower<V> {
     }
 
     /// The view as it is now.
-    pub(crate) async fn view(&self, state: &State) -> Outcome<MappedMutexGuard<'_, V>> {
+    pub(crate) async fn view(&self, storage: &Storage) -> Outcome<MappedMutexGuard<'_, V>> {
         // Where other servers write to the same store, this waits until their changes are here: many at once, so before the lock.
-        state.store.revision().await?;
+        storage.store.revision().await?;
         let mut followed = self.followed.lock().await;
-        followed.catch_up(state, &self.prefix).await?;
+        followed.catch_up(storage, &self.prefix).await?;
         Ok(MutexGuard::map(followed, |followed| &mut followed.view))
     }
 
     /// Takes in the changes that wait for the next question, and hold their objects meanwhile. An error shows at that question.
-    pub(crate) async fn keep_up(&self, state: &State) {
+    pub(crate) async fn keep_up(&self, storage: &Storage) {
         let mut followed = self.followed.lock().await;
         if followed.watch.is_some() {
-            let _ = followed.catch_up(state, &self.prefix).await;
+            let _ = followed.catch_up(storage, &self.prefix).await;
         }
     }
 }
 
 impl<V: View> Followed<V> {
-    async fn catch_up(&mut self, state: &State, prefix: &str) -> Outcome<()> {
+    async fn catch_up(&mut self, storage: &Storage, prefix: &str) -> Outcome<()> {
         loop {
             let watch = match &mut self.watch {
                 Some(watch) => watch,
                 None => {
-                    let page = state.store.list(prefix, None, 0, None).await?;
-                    let watch = state.store.watch(prefix, page.revision).await?;
+                    let page = storage.store.list(prefix, None, 0, None).await?;
+                    let watch = storage.store.watch(prefix, page.revision).await?;
                     self.view.clear();
                     for entry in &page.entries {
-                        self.view.set(state, &entry.key, Some(entry));
+                        self.view.set(storage, &entry.key, Some(entry));
                     }
                     self.watch.insert(watch)
                 }
@@ -69,7 +69,7 @@ impl<V: View> Followed<V> {
             match watch.try_recv() {
                 Ok(Ok(changes)) => {
                     for change in changes.iter() {
-                        self.view.set(state, &change.key, change.entry.as_ref());
+                        self.view.set(storage, &change.key, change.entry.as_ref());
                     }
                 }
                 Err(TryRecvError::Empty) => return Ok(()),
@@ -101,7 +101,7 @@ mod tests {
     use super::*;
     use crate::{
         ApiServer, Options,
-        access::rbac::{PREFIX, Rbac},
+        authz::rbac::{PREFIX, Rbac},
     };
 
     /// Tells its revision only when two ask at the same time, once there is a barrier.
@@ -154,7 +154,7 @@ mod tests {
         let api = ApiServer::new(options).await.unwrap();
         assert!(store.two.set(Barrier::new(2)).is_ok());
         let rules = Follower::<Rbac>::new(PREFIX);
-        let ask = || async { rules.view(&api.state).await.is_ok() };
+        let ask = || async { rules.view(&api.storage).await.is_ok() };
         // Time passes only when everybody waits.
         tokio::time::pause();
         let both = tokio::time::timeout(Duration::from_secs(1), async { tokio::join!(ask(), ask()) }).await;

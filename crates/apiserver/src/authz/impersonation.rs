@@ -9,12 +9,12 @@ use http::{HeaderMap, HeaderValue};
 use percent_encoding::percent_decode_str;
 use piecework_api::status::Status;
 
+use super::{Attributes, Authorizer, ResourceAttributes};
 use crate::{
-    access::{self, Attributes, ResourceAttributes},
-    authentication::{ANONYMOUS, AUTHENTICATED, Identity, UNAUTHENTICATED},
-    failure::{Failure, Outcome},
-    state::State,
-    tokens,
+    authn::tokens,
+    authz,
+    error::{Failure, Outcome},
+    identity::{ANONYMOUS, AUTHENTICATED, Identity, UNAUTHENTICATED},
 };
 
 /// What the names of all these headers begin with.
@@ -27,10 +27,10 @@ const EXTRA: &str = "impersonate-extra-";
 const AUTHENTICATION: &str = "authentication.k8s.io";
 
 /// The identity that counts, where it is not the caller's own.
-pub(crate) async fn apply(state: &State, caller: &Identity, headers: &HeaderMap) -> Outcome<Option<Identity>> {
+pub(crate) async fn apply(authorizer: &Authorizer, caller: &Identity, headers: &HeaderMap) -> Outcome<Option<Identity>> {
     let Some(wanted) = requested(headers)? else { return Ok(None) };
     for asked in permissions(&wanted) {
-        if access::allowed(state, caller, &asked).await?.is_none() {
+        if authz::allowed(authorizer, caller, &asked).await?.is_none() {
             return Err(asked.refusal(caller).into());
         }
     }

@@ -12,8 +12,8 @@ use piecework_api::kinds;
 use piecework_json::Value;
 use piecework_store::Entry;
 
-use super::follow::View;
-use crate::state::State;
+use super::follower::View;
+use crate::storage::Storage;
 
 /// What a Pod may refer to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -35,7 +35,7 @@ struct Pod {
 type Id = (String, String);
 
 #[derive(Debug, Default)]
-pub(super) struct NodeIndex {
+pub(crate) struct NodeIndex {
     pods: BTreeMap<Id, Pod>,
     /// How many Pods of a node use something: node, what, namespace, name.
     counts: BTreeMap<(Arc<str>, Used, String, String), usize>,
@@ -46,11 +46,11 @@ impl View for NodeIndex {
         *self = NodeIndex::default();
     }
 
-    fn set(&mut self, state: &State, key: &str, entry: Option<&Entry>) {
+    fn set(&mut self, storage: &Storage, key: &str, entry: Option<&Entry>) {
         let Some((rest, name)) = key.rsplit_once('/') else { return };
         let namespace = rest.rsplit('/').next().unwrap_or_default();
         let kind = kinds::by_kind("v1", "Pod");
-        let decoded = entry.zip(kind).and_then(|(entry, kind)| state.decoded.get(kind, entry).ok());
+        let decoded = entry.zip(kind).and_then(|(entry, kind)| storage.decoded.get(kind, entry).ok());
         self.put(namespace, name, decoded.as_ref().map(|decoded| &decoded.object));
     }
 }

@@ -13,40 +13,38 @@ use piecework_api::{
 };
 use piecework_json::Value;
 
-use super::{Attributes, ResourceAttributes, node_index::Used};
-use crate::{authentication::Identity, failure::Outcome, get, state::State};
+use super::{Attributes, Authorizer, ResourceAttributes, node_index::Used};
+use crate::{
+    error::Outcome,
+    identity::{Identity, node_name},
+    storage::lookup,
+    strategy::{KindStrategy, NodeRestriction},
+};
 
-/// Group of node agents.
-pub(crate) const GROUP: &str = "system:nodes";
-const USER_PREFIX: &str = "system:node:";
 /// Where the Leases of nodes are.
 const LEASES: &str = "kube-node-lease";
-/// The node behind an identity, if it is a node agent's.
-pub(crate) fn name_of(identity: &Identity) -> Option<&str> {
-    identity.user.strip_prefix(USER_PREFIX).filter(|name| !name.is_empty() && identity.in_group(GROUP))
-}
 
-pub(super) async fn allowed(state: &State, node: &str, asked: &Attributes) -> Outcome<bool> {
+pub(super) async fn allowed(authorizer: &Authorizer, node: &str, asked: &Attributes) -> Outcome<bool> {
     let Attributes::Resource(asked) = asked else { return Ok(false) };
     Ok(match judge(node, asked) {
         Judgement::Yes => true,
         Judgement::No => false,
-        Judgement::IfOwnPod => own_pod(state, node, asked).await?,
-        Judgement::IfUsed(used) => state.access.nodes.view(state).await?.uses(node, used, &asked.namespace, &asked.name),
-        Judgement::IfClaimed => match claim_of_volume(state, &asked.name).await? {
+        Judgement::IfOwnPod => own_pod(authorizer, node, asked).await?,
+        Judgement::IfUsed(used) => authorizer.nodes.view(&authorizer.storage).await?.uses(node, used, &asked.namespace, &asked.name),
+        Judgement::IfClaimed => match claim_of_volume(authorizer, &asked.name).await? {
             None => false,
-            Some((namespace, name)) => state.access.nodes.view(state).await?.uses(node, Used::Claim, &namespace, &name),
+            Some((namespace, name)) => authorizer.nodes.view(&authorizer.storage).await?.uses(node, Used::Claim, &namespace, &name),
         },
     })
 }
 
 /// A Pod that does not exist is nobody's: the node may learn that it is gone.
-async fn own_pod(state: &State, node: &str, asked: &ResourceAttributes) -> Outcome<bool> {
-    if state.access.nodes.view(state).await?.has_pod(node, &asked.namespace, &asked.name) {
+async fn own_pod(authorizer: &Authorizer, node: &str, asked: &ResourceAttributes) -> Outcome<bool> {
+    if authorizer.nodes.view(&authorizer.storage).await?.has_pod(node, &asked.namespace, &asked.name) {
         return Ok(true);
     }
     let Some(pods) = kinds::by_kind("v1", "Pod") else { return Ok(false) };
-    Ok(get::find(state, pods, Some(&asked.namespace), &asked.name).await?.is_none())
+    Ok(lookup::find(&authorizer.storage, pods, Some(&asked.namespace), &asked.name).await?.is_none())
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -109,22 +107,24 @@ fn selects(asked: &ResourceAttributes, label: &str, node: &str) -> bool {
         .is_ok_and(|selector| selector.terms.iter().any(|(field, equals, value)| field == label && *equals && value == node))
 }
 
-async fn claim_of_volume(state: &State, volume: &str) -> Outcome<Option<(String, String)>> {
+async fn claim_of_volume(authorizer: &Authorizer, volume: &str) -> Outcome<Option<(String, String)>> {
     let Some(kind) = kinds::by_kind("v1", "PersistentVolume") else { return Ok(None) };
-    let Some(volume) = get::find(state, kind, None, volume).await? else { return Ok(None) };
+    let Some(volume) = lookup::find(&authorizer.storage, kind, None, volume).await? else { return Ok(None) };
     let claim = &volume.object["spec"]["claimRef"];
     Ok(claim["namespace"].as_str().zip(claim["name"].as_str()).map(|(namespace, name)| (namespace.to_owned(), name.to_owned())))
 }
 
 /// Refuses a node the change of another's Pod. Its request was allowed by a name, which may be another Pod's when its body has come.
 pub(crate) fn check_own(by: &Identity, kind: &Kind, stored: &Value) -> Outcome<()> {
-    match name_of(by) {
-        Some(node) if kind.kind == "Pod" && stored["spec"]["nodeName"] != node => Err(Status::forbidden(
-            kind,
-            meta::name(stored),
-            &format!("node {node:?} can only change pods with spec.nodeName set to itself"),
-        )
-        .into()),
+    match node_name(by) {
+        Some(node) if KindStrategy::for_kind(kind).node_restriction == Some(NodeRestriction::Pod) && stored["spec"]["nodeName"] != node => {
+            Err(Status::forbidden(
+                kind,
+                meta::name(stored),
+                &format!("node {node:?} can only change pods with spec.nodeName set to itself"),
+            )
+            .into())
+        }
         _ => Ok(()),
     }
 }
@@ -132,11 +132,13 @@ pub(crate) fn check_own(by: &Identity, kind: &Kind, stored: &Value) -> Outcome<(
 /// Refuses what a node writes about others: its body names another node, or labels and taints that are not the node's to set. `old` is None
 /// for a new object.
 pub(crate) fn check_write(by: &Identity, kind: &Kind, old: Option<&Value>, new: &Value) -> Outcome<()> {
-    let Some(node) = name_of(by) else { return Ok(()) };
+    let Some(node) = node_name(by) else { return Ok(()) };
     let refuse = |why: String| Err(Status::forbidden(kind, meta::name(new), &why).into());
-    match (kind.group, kind.kind) {
-        ("", "Node") if meta::name(new) != node => refuse(format!("node {node:?} is not allowed to modify node {:?}", meta::name(new))),
-        ("", "Node") => {
+    match KindStrategy::for_kind(kind).node_restriction {
+        Some(NodeRestriction::Node) if meta::name(new) != node => {
+            refuse(format!("node {node:?} is not allowed to modify node {:?}", meta::name(new)))
+        }
+        Some(NodeRestriction::Node) => {
             let empty = Default::default();
             let before = old.and_then(meta::labels).unwrap_or(&empty);
             let after = meta::labels(new).unwrap_or(&empty);
@@ -155,14 +157,14 @@ pub(crate) fn check_write(by: &Identity, kind: &Kind, old: Option<&Value>, new: 
             Ok(())
         }
         // Labels decide which Services lead to a Pod, and who owns it.
-        ("", "Pod") if old.is_some_and(|old| !same_labels(old, new)) => {
+        Some(NodeRestriction::Pod) if old.is_some_and(|old| !same_labels(old, new)) => {
             refuse(format!("node {node:?} cannot update labels through pod status"))
         }
         // It could read the Pod's Secrets again. An agent that did not know of the end keeps the phase once its watch shows it.
-        ("", "Pod") if old.is_some_and(says_ended) && !says_ended(new) => {
+        Some(NodeRestriction::Pod) if old.is_some_and(says_ended) && !says_ended(new) => {
             refuse(format!("node {node:?} cannot bring back a pod that has ended"))
         }
-        ("coordination.k8s.io", "Lease") if meta::namespace(new) == LEASES && meta::name(new) != node => {
+        Some(NodeRestriction::Lease) if meta::namespace(new) == LEASES && meta::name(new) != node => {
             refuse("can only access node lease with the same name as the requesting node".to_owned())
         }
         _ => Ok(()),
@@ -178,7 +180,7 @@ fn same_labels(old: &Value, new: &Value) -> bool {
 /// A node asks for tokens of its Pods only: each is bound to the Pod, and so ends with it.
 pub(crate) fn may_request_token(by: &Identity, accounts: &Kind, account: &str, reference: &Value) -> Outcome<()> {
     let absent = |field: &str| reference[field].as_str().is_none_or(str::is_empty);
-    let why = if name_of(by).is_none() {
+    let why = if node_name(by).is_none() {
         return Ok(());
     } else if reference["apiVersion"] != "v1" || reference["kind"] != "Pod" || absent("name") {
         "node requested token not bound to a pod"
@@ -193,7 +195,7 @@ pub(crate) fn may_request_token(by: &Identity, accounts: &Kind, account: &str, r
 /// The Pod that a node's token is bound to must be its own, and mount a token for this very audience (none: the API server). Else a node
 /// that somebody has taken over could speak for its Pods' accounts to everybody who trusts our tokens.
 pub(crate) fn may_bind_token(by: &Identity, accounts: &Kind, account: &str, pod: &Value, audiences: &Value) -> Outcome<()> {
-    let Some(node) = name_of(by) else { return Ok(()) };
+    let Some(node) = node_name(by) else { return Ok(()) };
     let refuse = |why: &str| Err(Status::forbidden(accounts, account, why).into());
     if pod["spec"]["nodeName"] != node {
         return refuse("node requested token bound to a pod scheduled on a different node");
@@ -216,6 +218,7 @@ mod tests {
     use piecework_json::json;
 
     use super::*;
+    use crate::identity::NODES_GROUP;
 
     #[test]
     fn table_of_judgements() {
@@ -285,7 +288,7 @@ mod tests {
             let sources: Vec<Value> = audiences.iter().map(source).collect();
             json!({"spec": {"nodeName": "me", "volumes": [{"secret": {"secretName": "s"}}, {"projected": {"sources": sources}}]}})
         };
-        let (me, ann) = (Identity::new("system:node:me", &[GROUP]), Identity::new("ann", &[]));
+        let (me, ann) = (Identity::new("system:node:me", &[NODES_GROUP]), Identity::new("ann", &[]));
         let both = pod(&[Value::Null, json!("vault")]);
         let cases = [
             (&both, Value::Null, true),
@@ -304,9 +307,9 @@ mod tests {
 
     #[test]
     fn table_of_writes() {
-        let me = Identity::new("system:node:me", &[GROUP]);
+        let me = Identity::new("system:node:me", &[NODES_GROUP]);
         let fake = Identity::new("system:node:me", &[]);
-        assert_eq!((name_of(&me), name_of(&fake), name_of(&Identity::new("system:node:", &[GROUP]))), (Some("me"), None, None));
+        assert_eq!((node_name(&me), node_name(&fake), node_name(&Identity::new("system:node:", &[NODES_GROUP]))), (Some("me"), None, None));
         let Some((nodes, leases)) = kinds::by_kind("v1", "Node").zip(kinds::by_kind("coordination.k8s.io/v1", "Lease")) else {
             panic!("kinds")
         };

@@ -8,11 +8,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use piecework_json::Value;
 use piecework_store::Entry;
 
-use super::{Attributes, Rule, follow::View};
-use crate::{authentication::Identity, state::State, tokens};
+use super::{Attributes, Rule, follower::View};
+use crate::{authn::tokens, identity::Identity, storage::Storage};
 
 /// All keys of the four kinds.
-pub(super) const PREFIX: &str = "/rbac.authorization.k8s.io/";
+pub(crate) const PREFIX: &str = "/rbac.authorization.k8s.io/";
 
 pub(crate) const GROUP: &str = "rbac.authorization.k8s.io";
 
@@ -34,7 +34,7 @@ struct Binding {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Rbac {
+pub(crate) struct Rbac {
     /// Roles, and ClusterRoles under the namespace "".
     roles: BTreeMap<Id, Vec<Rule>>,
     bindings: BTreeMap<Id, Binding>,
@@ -46,7 +46,7 @@ impl View for Rbac {
         *self = Rbac::default();
     }
 
-    fn set(&mut self, _: &State, key: &str, entry: Option<&Entry>) {
+    fn set(&mut self, _: &Storage, key: &str, entry: Option<&Entry>) {
         // What does not parse allows nothing.
         let object = entry.and_then(|entry| serde_json::from_slice(&entry.value).ok());
         self.put(key, object.as_ref());
@@ -182,7 +182,7 @@ mod tests {
     use piecework_json::json;
 
     use super::*;
-    use crate::access::ResourceAttributes;
+    use crate::authz::ResourceAttributes;
 
     fn world() -> Rbac {
         let mut rbac = Rbac::default();

@@ -16,7 +16,8 @@ use http_body_util::BodyExt;
 use piecework_api::{decode, kinds::Kind, protobuf, status::Status};
 use piecework_json::Value;
 
-use crate::{failure::Outcome, json_fault};
+use super::json_error;
+use crate::error::Outcome;
 
 /// Largest accepted request body, in bytes; more is 413 (spec/api.md 1).
 pub const MAX_BODY_BYTES: usize = 3 * 1024 * 1024;
@@ -93,7 +94,7 @@ pub(crate) fn parse(headers: &HeaderMap, bytes: &[u8]) -> Outcome<(Value, Vec<St
 /// The same of an object of this kind.
 pub(crate) fn object(kind: &Kind, headers: &HeaderMap, bytes: &[u8]) -> Outcome<(Value, Vec<String>)> {
     let is_json = matches!(media_type(headers).as_str(), "" | "application/json");
-    parse(headers, bytes).map_err(|failure| match json_fault::refusal(kind, bytes).filter(|_| is_json) {
+    parse(headers, bytes).map_err(|failure| match json_error::refusal(kind, bytes).filter(|_| is_json) {
         Some(refusal) => refusal.into(),
         None => failure,
     })

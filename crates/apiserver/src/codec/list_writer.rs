@@ -9,17 +9,17 @@ use jiff::Timestamp;
 use piecework_api::{kinds::Kind, protobuf, status::Status};
 use piecework_json::{Map, Value, json};
 
-use crate::{
-    aside,
+use super::{
     chunks::{ChunkWriter, Chunks},
-    failure::{Failure, Outcome},
-    found::Found,
-    list::Listed,
     negotiation::{self, Encoding, PROTOBUF, Representation, Shape},
-    object_text,
     render::{self, Include},
-    respond,
-    state::Exchange,
+    response,
+};
+use crate::{
+    error::{Failure, Outcome},
+    offload,
+    request::RequestInfo,
+    storage::{list_item::Found, object_json, scan::Listed},
 };
 
 pub(crate) struct ListWriter {
@@ -36,8 +36,8 @@ pub(crate) struct ListWriter {
 impl ListWriter {
     /// # Errors
     /// 406 where no form of a list is acceptable, 400 for a wrong `includeObject`.
-    pub(crate) fn new(exchange: &Exchange, kind: &'static Kind) -> Outcome<Self> {
-        let representation = negotiation::representation(&exchange.headers, Shape::List)?;
+    pub(crate) fn new(request: &RequestInfo, kind: &'static Kind, now: Timestamp) -> Outcome<Self> {
+        let representation = negotiation::representation(&request.headers, Shape::List)?;
         let shown = match representation {
             Representation::Metadata { .. } => "PartialObjectMetadataList",
             other => other.kind().unwrap_or(kind.kind),
@@ -45,9 +45,9 @@ impl ListWriter {
         Ok(ListWriter {
             kind,
             representation,
-            encoding: negotiation::encoding_of(&exchange.headers, shown),
-            include: render::include(representation, &exchange.query)?,
-            now: exchange.state.now(),
+            encoding: negotiation::encoding_of(&request.headers, shown),
+            include: render::include(representation, &request.query)?,
+            now,
             items: ChunkWriter::default(),
             is_empty: true,
         })
@@ -77,17 +77,17 @@ impl ListWriter {
         if self.encoding == Encoding::Protobuf {
             let items = self.items.finish();
             let head = protobuf::list_head(&head, items.bytes()).ok_or_else(no_message)?;
-            return Ok(respond::with_body(StatusCode::OK, PROTOBUF, Body::new(items.after(head.into()))));
+            return Ok(response::with_body(StatusCode::OK, PROTOBUF, Body::new(items.after(head.into()))));
         }
-        let mut head = object_text::line(&head).trim_ascii_end().to_vec();
+        let mut head = object_json::line(&head).trim_ascii_end().to_vec();
         // Its closing brace comes after the items.
         head.pop();
         head.extend_from_slice(format!(",\"{field}\":[").as_bytes());
         self.items.write(|out| out.extend_from_slice(b"]}\n"));
         let whole = self.items.finish().after(head.into());
         match self.encoding {
-            Encoding::Yaml => aside::compute(whole.bytes(), || as_yaml(whole)),
-            _ => Ok(respond::with_body(StatusCode::OK, "application/json", Body::new(whole))),
+            Encoding::Yaml => offload::compute(whole.bytes(), || as_yaml(whole)),
+            _ => Ok(response::with_body(StatusCode::OK, "application/json", Body::new(whole))),
         }
     }
 
@@ -113,7 +113,7 @@ impl ListWriter {
 fn as_yaml(json: Chunks) -> Outcome<Response<Body>> {
     let list: Value = serde_json::from_slice(&json.collect::<Vec<_>>().concat()).map_err(unwritable)?;
     let text = serde_saphyr::to_string(&list).map_err(unwritable)?;
-    Ok(respond::with_type(StatusCode::OK, negotiation::YAML, text.into()))
+    Ok(response::with_type(StatusCode::OK, negotiation::YAML, text.into()))
 }
 
 fn unwritable(error: impl std::fmt::Display) -> Failure {

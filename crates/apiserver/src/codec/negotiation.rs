@@ -9,7 +9,7 @@ use http::{HeaderMap, header::ACCEPT};
 use piecework_api::status::Status;
 use piecework_json::Value;
 
-use crate::failure::Outcome;
+use crate::error::Outcome;
 
 /// Most clauses of an Accept header that are looked at; real clients send three.
 pub(crate) const MAX_ACCEPT_CLAUSES: usize = 64;

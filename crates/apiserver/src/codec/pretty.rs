@@ -7,7 +7,7 @@ use http::{HeaderMap, HeaderValue, Response, header};
 use http_body::Body as _;
 use http_body_util::BodyExt;
 
-use crate::{aside, query::Query};
+use crate::{offload, request::query::Query};
 
 /// Programs that show what they get to a person: how their `User-Agent` begins.
 const SHOWING: [&str; 3] = ["curl", "Wget", "Mozilla/5.0"];
@@ -31,7 +31,7 @@ pub(crate) async fn indent(response: Response<Body>) -> Response<Body> {
         return Response::from_parts(parts, Body::empty());
     };
     let mut indented = Vec::with_capacity(compact.len() * 2);
-    let done = aside::compute(compact.len(), || {
+    let done = offload::compute(compact.len(), || {
         let mut writer = serde_json::Serializer::pretty(&mut indented);
         serde_transcode::transcode(&mut serde_json::Deserializer::from_slice(&compact), &mut writer).is_ok()
     });

@@ -13,7 +13,8 @@ use piecework_api::{
 };
 use piecework_json::{Map, Value, fields_of, json};
 
-use crate::{decoded::Decoded, failure::Outcome, negotiation::Representation, query::Query, respond::Content, state::State};
+use super::{negotiation::Representation, response::Content};
+use crate::{clock::Clock, error::Outcome, request::query::Query, storage::cache::Decoded};
 
 /// Which object a Table row carries.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -36,7 +37,7 @@ pub(crate) fn include(representation: Representation, query: &Query) -> Outcome<
     }
 }
 
-pub(crate) fn one(state: &State, kind: &Kind, object: Value, representation: Representation, query: &Query) -> Outcome<Value> {
+pub(crate) fn one(clock: &Clock, kind: &Kind, object: Value, representation: Representation, query: &Query) -> Outcome<Value> {
     match representation {
         Representation::Object => Ok(object),
         Representation::Metadata { version } => Ok(metadata_only(&object, version)),
@@ -44,16 +45,16 @@ pub(crate) fn one(state: &State, kind: &Kind, object: Value, representation: Rep
             let include = include(representation, query)?;
             let mut metadata = Map::new();
             metadata.insert("resourceVersion", meta::resource_version(&object).into());
-            Ok(table_of(state, kind, &object, metadata, version, include, true))
+            Ok(table_of(clock, kind, &object, metadata, version, include, true))
         }
     }
 }
 
 /// The same of an object that others share: its own bytes when it is wanted as it is.
-pub(crate) fn stored(state: &State, kind: &Kind, stored: &Arc<Decoded>, representation: Representation, query: &Query) -> Outcome<Content> {
+pub(crate) fn stored(clock: &Clock, kind: &Kind, stored: &Arc<Decoded>, representation: Representation, query: &Query) -> Outcome<Content> {
     Ok(match representation {
         Representation::Object => Content::Shared(stored.clone()),
-        _ => Content::Own(one(state, kind, stored.object.clone(), representation, query)?),
+        _ => Content::Own(one(clock, kind, stored.object.clone(), representation, query)?),
     })
 }
 
@@ -82,8 +83,8 @@ pub(crate) fn written(mut object: Vec<u8>, representation: Representation) -> Op
 }
 
 /// A Table of one row; `columns` is false for all but the first event of a watch.
-pub(crate) fn table_of(state: &State, kind: &Kind, object: &Value, metadata: Map, version: &str, include: Include, columns: bool) -> Value {
-    with_all(table_head(kind, metadata, version, columns), "rows", vec![row(kind, object, version, include, state.now())])
+pub(crate) fn table_of(clock: &Clock, kind: &Kind, object: &Value, metadata: Map, version: &str, include: Include, columns: bool) -> Value {
+    with_all(table_head(kind, metadata, version, columns), "rows", vec![row(kind, object, version, include, clock())])
 }
 
 /// A Table without its rows.

@@ -12,11 +12,10 @@ use piecework_api::{protobuf, status::Status};
 use piecework_json::Value;
 use serde::Serialize;
 
+use super::negotiation::{self, Encoding, PROTOBUF, YAML};
 use crate::{
-    decoded::Decoded,
-    failure::Failure,
-    negotiation::{self, Encoding, PROTOBUF, YAML},
-    object_text,
+    error::Failure,
+    storage::{cache::Decoded, object_json},
 };
 
 /// Most `Warning` headers of one response; the rest is dropped (clients bound the size of headers).
@@ -88,7 +87,7 @@ fn encoded(code: StatusCode, value: &Value, headers: &HeaderMap) -> Response<Bod
         Encoding::Json => None,
     };
     other.map_or_else(
-        || with_type(code, "application/json", object_text::line(value)),
+        || with_type(code, "application/json", object_json::line(value)),
         |(content_type, bytes)| with_type(code, content_type, bytes.into()),
     )
 }
@@ -135,7 +134,6 @@ fn status_response(status: &Status, headers: &HeaderMap) -> Response<Body> {
     if let Some(seconds) = status.details.as_ref().and_then(|details| details.retry_after_seconds) {
         response.headers_mut().insert(header::RETRY_AFTER, HeaderValue::from(seconds));
     }
-    crate::refusal_pacing::mark(&mut response, status);
     response
 }
 

@@ -8,7 +8,7 @@ use std::{
     sync::{Mutex, MutexGuard, PoisonError},
 };
 
-use crate::authentication::Identity;
+use crate::identity::Identity;
 
 /// Bytes of bodies that have arrived and wait for their request's seat, or for the rest of the body. One user, or the ServiceAccounts of
 /// one namespace, can get half of them.

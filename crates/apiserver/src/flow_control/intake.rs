@@ -3,7 +3,7 @@
 //! In: requests and TLS handshakes, before anything is known of them but their sender. Out: the same, no faster than the threads get round
 //! to them. Never: a place that is kept while something is waited for; a refusal.
 //!
-//! Seats (`fairness`) hold back only what waits while it has one, as writes do for the disk. A read, a health check or a forged token is
+//! Seats (`flow_control::seats`) hold back only what waits while it has one, as writes do for the disk. A read, a health check or a forged token is
 //! over before it ever waits: thousands of them would stand in the threads' own queues, where nobody takes turns, ahead of controllers too.
 //!
 //! The components of this process come in freely, except with large new objects (`OwnIntake`).
@@ -13,7 +13,8 @@ use std::net::SocketAddr;
 use http::{HeaderMap, header::USER_AGENT};
 use piecework_fairness::{Seats, name};
 
-use crate::{authentication::Identity, connections::Connection, waiting_bodies::sender};
+use super::body_budget::sender;
+use crate::{identity::Identity, request::connection::Connection};
 
 /// Requests and handshakes that are let in for each of the threads, until these have been round all their other work.
 pub const INTAKE_PER_THREAD: usize = 8;

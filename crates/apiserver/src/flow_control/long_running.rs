@@ -13,7 +13,11 @@ use http::Response;
 use http_body_util::BodyExt;
 use piecework_api::status::Status;
 
-use crate::{connections::Holder, failure::Outcome, fairness::FULL_RETRY_SECONDS, state::Exchange};
+use super::Throttle;
+use crate::{
+    error::{FULL_RETRY_SECONDS, Outcome},
+    request::connection::Holder,
+};
 
 /// Watches over sockets from which on programs that have many get no more; from twice as many on, users.
 pub const OPEN_WATCHES: usize = 10_000;
@@ -47,16 +51,20 @@ pub(crate) struct Open {
     holder: Holder,
 }
 
-impl Exchange {
+impl Throttle<'_> {
     /// None: in this process. Errors: 429 for one too many.
     pub(crate) fn open_watch(&self) -> Outcome<Option<Open>> {
-        self.stop.as_ref().map(|_| self.state.watches.open(self.holder(), OPEN_WATCHES, "watches")).transpose()
+        self.request.stop.as_ref().map(|_| self.control.watches.open(self.holder(), OPEN_WATCHES, "watches")).transpose()
     }
 
     /// The same; whatever outlives the answer keeps a clone.
     pub(crate) fn open_stream(&self) -> Outcome<Option<Arc<Open>>> {
-        let most = self.state.open_files_for(OPEN_STREAMS, OPEN_FILES_PER_STREAM);
-        self.stop.as_ref().map(|_| self.state.streams.open(self.holder(), most, "logs and other streams").map(Arc::new)).transpose()
+        let most = self.control.open_files_for(OPEN_STREAMS, OPEN_FILES_PER_STREAM);
+        self.request
+            .stop
+            .as_ref()
+            .map(|_| self.control.streams.open(self.holder(), most, "logs and other streams").map(Arc::new))
+            .transpose()
     }
 }
 
@@ -128,11 +136,11 @@ impl Drop for Open {
 mod tests {
     use super::*;
     use crate::{
-        authentication::Identity,
-        request::handle,
-        state::{Origin, Stop},
+        flow_control::body_budget::sender,
+        identity::Identity,
+        request::{Origin, shutdown::Stop},
         tests::{CONFIGMAPS, PODS, pod, request, server},
-        waiting_bodies::sender,
+        transport::pipeline::handle,
     };
 
     fn open(among: &Arc<LongRunning>, holder: Holder, count: usize, most: usize) -> Vec<Open> {
@@ -153,15 +161,15 @@ mod tests {
     async fn one_too_many_is_refused_until_another_ends() {
         let server = server().await;
         server.post(PODS, &pod("p")).await.expect(201);
-        let (state, user) = (&server.api.state, Arc::new(Identity::new("admin", &["system:masters"])));
+        let (flow_control, user) = (&server.api.pipeline.flow_control, Arc::new(Identity::new("admin", &["system:masters"])));
         let (_stop, stopping) = tokio::sync::watch::channel(false);
         let origin = Origin { caller: Some(Arc::clone(&user)), stop: Some(Stop(stopping)), ..Origin::default() };
         let rows = [
-            (&state.watches, OPEN_WATCHES, format!("{CONFIGMAPS}?watch=1"), 200),
-            (&state.streams, OPEN_STREAMS, format!("{PODS}/p/log"), 204),
+            (&flow_control.watches, OPEN_WATCHES, format!("{CONFIGMAPS}?watch=1"), 200),
+            (&flow_control.streams, OPEN_STREAMS, format!("{PODS}/p/log"), 204),
         ];
         for (among, most, path, code) in rows {
-            let ask = || handle(Arc::clone(state), origin.clone(), request("GET", &path, &[], Body::empty()));
+            let ask = || handle(server.api.pipeline.clone(), origin.clone(), request("GET", &path, &[], Body::empty()));
             let _others = open(among, [sender(&user), 0], most - 1, most);
             let last = ask().await;
             assert_eq!([last.status(), ask().await.status()], [code, 429], "{path}");

@@ -15,7 +15,8 @@ use http::Response;
 use piecework_api::status::Status;
 use tokio::time::Instant;
 
-use crate::fairness::{FULL_RETRY_SECONDS, SEAT_PATIENCE};
+use super::seats::SEAT_PATIENCE;
+use crate::error::FULL_RETRY_SECONDS;
 
 /// Least time between two refusals for overload on one connection, as far as `SEAT_PATIENCE` allows: what it was told to wait.
 const REFUSAL_INTERVAL: Duration = Duration::from_secs(FULL_RETRY_SECONDS as u64);

@@ -14,8 +14,8 @@ use bytes::Bytes;
 use tokio::sync::watch;
 
 use crate::{
-    chunks::{CHUNK_BYTES, Chunks},
-    connections::Connection,
+    codec::chunks::{CHUNK_BYTES, Chunks},
+    request::connection::Connection,
 };
 
 /// Bytes of large lists that their clients have not taken yet, and as many of other answers beyond one chunk. Who holds more than is still

@@ -6,7 +6,7 @@
 //! watch that has caught up); a wait of a health check, or of the components in this process unless their object is large. Nodes have
 //! seats of their own: a flood of work must not make them look lost. So have reads, which never wait for the disk or for a quota's turn,
 //! and whatever is large: lists, objects, collections to delete. Each of those keeps a processor busy. Who leaves too many answers unread
-//! gets no seat (`unsent`).
+//! gets no seat (`response_budget`).
 
 use std::{convert::Infallible, net::SocketAddr, time::Duration};
 
@@ -20,23 +20,23 @@ use http::{
 use http_body::Body as _;
 use piecework_api::status::Status;
 use piecework_fairness::{Seat, Seats, name};
-use tokio::sync::Semaphore;
+use piecework_store::Store;
 
+use super::{
+    Throttle,
+    body_budget::{WaitingBodies, sender},
+    response_budget::{self, Unsent},
+};
 use crate::{
-    access::nodes,
-    aside::{self, LARGE_BYTES, MAX_PARTS_ASIDE},
-    authentication::Identity,
-    body,
-    chunks::{CHUNK_BYTES, Chunks, in_turn},
-    connections::Holder,
-    failure::{Failure, Outcome},
-    keys,
-    path::Target,
-    revisions::WAITING_FOR_REVISIONS,
-    state::Exchange,
-    unsent::{self, Unsent},
-    verb::Verb,
-    waiting_bodies::{WaitingBodies, sender},
+    codec::{
+        body,
+        chunks::{CHUNK_BYTES, Chunks, in_turn},
+    },
+    error::{FULL_RETRY_SECONDS, Failure, Outcome},
+    identity::{Identity, node_name},
+    offload::{self, LARGE_BYTES, MAX_PARTS_ASIDE},
+    request::{connection::Holder, path::Target, verb::Verb},
+    storage::keys,
 };
 
 /// Writes that are worked on at the same time, reads, and requests of nodes: so many of each. Enough for writers to share their syncs.
@@ -51,8 +51,6 @@ pub const LARGE_WRITES_PER_LIST: usize = 2;
 pub const WAITING_REQUESTS: usize = 4096;
 /// How long a request waits for its seat: a quarter of the longest request, as upstream.
 pub const SEAT_PATIENCE: Duration = Duration::from_secs(15);
-/// When a client should ask again that found no place, in seconds (upstream's).
-pub const FULL_RETRY_SECONDS: u32 = 1;
 
 /// The seats of one server.
 pub(crate) struct Fairness {
@@ -65,7 +63,6 @@ pub(crate) struct Fairness {
     nodes: Seats,
     arrived: WaitingBodies,
     arrived_from_nodes: WaitingBodies,
-    pub(crate) waiting_for_revisions: Semaphore,
     /// Apart from the others: one of these can fill its room alone.
     pub(crate) unsent_lists: Unsent,
     pub(crate) unsent_objects: Unsent,
@@ -92,7 +89,6 @@ impl Default for Fairness {
             nodes: Seats::new(SEATS),
             arrived: WaitingBodies::default(),
             arrived_from_nodes: WaitingBodies::default(),
-            waiting_for_revisions: Semaphore::new(WAITING_FOR_REVISIONS),
             unsent_lists: Unsent::default(),
             unsent_objects: Unsent::default(),
         }
@@ -135,7 +131,7 @@ impl Fairness {
             return Ok(Some(Place { _seat: self.large_objects.take(&[0, sender(caller), 0]).await, unsent: self.unsent_objects.clone() }));
         };
         let seats = match work {
-            _ if nodes::name_of(caller).is_some() => &self.nodes,
+            _ if node_name(caller).is_some() => &self.nodes,
             Work::Read => &self.reads,
             Work::LargeList => &self.large_lists,
             Work::LargeObject => &self.large_objects,
@@ -164,19 +160,19 @@ impl Fairness {
     }
 }
 
-impl Exchange {
+impl Throttle<'_> {
     /// Whose it is.
     pub(crate) fn holder(&self) -> Holder {
-        [sender(&self.caller), self.peer.map_or(0, |from| program(from, &self.headers))]
+        [sender(&self.request.caller), self.request.peer.map_or(0, |from| program(from, &self.request.headers))]
     }
 
     /// To be called once a request is allowed: notes whose connection it is, and whether it is about something large.
-    pub(crate) fn weigh(&mut self, target: &Target, verb: Verb) {
-        if let Some(connection) = &self.connection {
+    pub(crate) fn weigh(&mut self, store: &dyn Store, target: &Target, verb: Verb) {
+        if let Some(connection) = &self.request.connection {
             connection.is_used_by(|| self.holder());
         }
         let Target::Resource(path) = target else { return };
-        let (store, key) = (&self.state.store, |name| keys::object(path.kind, path.namespace.as_deref(), name));
+        let key = |name| keys::object(path.kind, path.namespace.as_deref(), name);
         self.heavy = match path.name.as_deref() {
             Some(name) if store.size(&key(name)) >= LARGE_BYTES => Some(Work::LargeObject),
             None if verb == Verb::DeleteCollection && store.held(&key("")).in_directory >= LARGE_LIST_BYTES => Some(Work::LargeDeletion),
@@ -196,27 +192,27 @@ impl Exchange {
 
     /// Reads the whole body, then waits for a seat: who sends slowly keeps none from others.
     pub(crate) async fn read(&self, body: Body) -> Outcome<Bytes> {
-        let fairness = &self.state.fairness;
+        let fairness = &self.control.fairness;
         // Nodes must not look lost because others send much.
-        let all = if nodes::name_of(&self.caller).is_some() { &fairness.arrived_from_nodes } else { &fairness.arrived };
-        let mut arrived = self.peer.map(|_| all.begin(&self.caller));
+        let all = if node_name(&self.request.caller).is_some() { &fairness.arrived_from_nodes } else { &fairness.arrived };
+        let mut arrived = self.request.peer.map(|_| all.begin(&self.request.caller));
         let charge = |bytes| if arrived.as_mut().is_none_or(|arrived| arrived.add(bytes)) { Ok(()) } else { Err(full()) };
         let bytes = body::read(body, charge).await?;
-        let is_large = bytes.len() >= LARGE_BYTES || body::may_expand(&self.headers, &bytes);
+        let is_large = bytes.len() >= LARGE_BYTES || body::may_expand(&self.request.headers, &bytes);
         self.wait_for_seat(if is_large { Work::LargeObject } else { Work::Write }).await?;
         Ok(bytes)
     }
 
     /// For a watch, whose past is as much work as a list: None in this process.
     pub(crate) fn turns_to_catch_up(&self) -> Option<(Seats, Flow)> {
-        self.peer.map(|from| (self.state.fairness.catching_up.clone(), flow(&self.caller, from, &self.headers)))
+        self.request.peer.map(|from| (self.control.fairness.catching_up.clone(), flow(&self.request.caller, from, &self.request.headers)))
     }
 
     /// To be called with what the client is going to be sent, while the request has its seat.
     pub(crate) fn unsent(&self, chunks: Chunks) -> Chunks {
-        match (self.seat.get().filter(|_| chunks.bytes() > CHUNK_BYTES), &self.connection) {
+        match (self.seat.get().filter(|_| chunks.bytes() > CHUNK_BYTES), &self.request.connection) {
             (Some(place), Some(connection)) => {
-                place.unsent.hold(sender(&self.caller), chunks.flat_map(unsent::split).collect(), connection.clone())
+                place.unsent.hold(sender(&self.request.caller), chunks.flat_map(response_budget::split).collect(), connection.clone())
             }
             _ => chunks,
         }
@@ -238,12 +234,12 @@ impl Exchange {
     /// It is kept until the request is answered.
     async fn wait_for_seat(&self, work: Work) -> Outcome<()> {
         let work = self.heavy.unwrap_or(work);
-        if let Some(seat) = self.state.fairness.seat(self.peer, &self.caller, &self.headers, work).await? {
+        if let Some(seat) = self.control.fairness.seat(self.request.peer, &self.request.caller, &self.request.headers, work).await? {
             // A request asks once, so there is none yet.
             let _ = self.seat.set(seat);
         }
         if matches!(work, Work::LargeObject | Work::LargeDeletion) {
-            aside::from_now_on().await;
+            offload::from_now_on().await;
         }
         Ok(())
     }
@@ -259,20 +255,20 @@ mod tests {
 
     use super::*;
     use crate::{
-        query::Query,
-        request::handle,
-        state::{Origin, State},
+        request::Origin,
         tests::{CONFIGMAPS, request, server, version_of},
+        transport::pipeline::handle,
     };
+    use crate::{request::RequestInfo, transport::pipeline::Pipeline};
 
     fn client(port: u16) -> SocketAddr {
         ([127, 0, 0, 1], port).into()
     }
 
-    async fn ask_as_client(state: &Arc<State>, method: &str, path: &str, body: &str) -> Response<Body> {
+    async fn ask_as_client(pipeline: &Arc<Pipeline>, method: &str, path: &str, body: &str) -> Response<Body> {
         let caller = Some(Arc::new(Identity::new("admin", &["system:masters"])));
         let origin = Origin { caller, peer: Some(client(1)), ..Origin::default() };
-        handle(Arc::clone(state), origin, request(method, path, &[], body.to_owned())).await
+        handle(Arc::clone(pipeline), origin, request(method, path, &[], body.to_owned())).await
     }
 
     fn all_of(seats: &Seats) -> Vec<Seat> {
@@ -348,11 +344,11 @@ mod tests {
             ("DELETE", format!("{CONFIGMAPS}?dryRun=All"), "", "deletions"),
             ("DELETE", format!("{elsewhere}?dryRun=All"), "", ""),
         ];
-        let Fairness { large_lists, large_objects, large_deletions, .. } = &server.api.state.fairness;
+        let Fairness { large_lists, large_objects, large_deletions, .. } = &server.api.pipeline.flow_control.fairness;
         for (which, seats) in [("lists", large_lists), ("objects", large_objects), ("deletions", large_deletions)] {
             let _taken = all_of(seats);
             for (method, path, body, needed) in &rows {
-                let code = ask_as_client(&server.api.state, method, path, body).await.status();
+                let code = ask_as_client(&server.api.pipeline, method, path, body).await.status();
                 assert!(if *needed == which { code == 429 } else { code.is_success() }, "{method} {path} without {which}: {code}");
             }
         }
@@ -363,10 +359,10 @@ mod tests {
         let server = server().await;
         let large = |name| json!({"metadata": {"name": name}, "data": {"a": "x".repeat(LARGE_BYTES)}});
         let version = version_of(&server.post(CONFIGMAPS, &large("past")).await.expect(201));
-        let taken = all_of(&server.api.state.fairness.catching_up);
+        let taken = all_of(&server.api.pipeline.flow_control.fairness.catching_up);
         let watch = async |after| {
             let path = format!("{CONFIGMAPS}?watch=true&resourceVersion={after}");
-            ask_as_client(&server.api.state, "GET", &path, "").await.into_body().into_data_stream()
+            ask_as_client(&server.api.pipeline, "GET", &path, "").await.into_body().into_data_stream()
         };
         let (mut behind, mut up_to_date) = (watch(version - 1).await, watch(version).await);
         server.post(CONFIGMAPS, &large("present")).await.expect(201);
@@ -380,30 +376,18 @@ mod tests {
     #[tokio::test]
     async fn nodes_write_while_others_fill_the_room_for_bodies() {
         let server = server().await;
-        let state = &server.api.state;
+        let flow_control = &server.api.pipeline.flow_control;
         let _others: Vec<_> = (1..usize::BITS)
             .map(|number| {
-                let mut body = state.fairness.arrived.begin(&Identity::new(format!("other-{number}"), &[]));
-                assert!(body.add(crate::waiting_bodies::WAITING_BYTES >> number));
+                let mut body = flow_control.fairness.arrived.begin(&Identity::new(format!("other-{number}"), &[]));
+                assert!(body.add(crate::flow_control::body_budget::WAITING_BYTES >> number));
                 body
             })
             .collect();
         for (caller, fine) in [(Identity::new("ann", &[]), false), (Identity::new("system:node:n", &["system:nodes"]), true)] {
-            let exchange = Exchange {
-                state: state.clone(),
-                caller: Arc::new(caller),
-                impersonator: None,
-                reason: None,
-                headers: HeaderMap::new(),
-                query: Query::default(),
-                stop: None,
-                upgrade: None,
-                peer: Some(client(1)),
-                connection: None,
-                heavy: None,
-                seat: OnceLock::new(),
-            };
-            assert_eq!(exchange.read(Body::from("{}")).await.is_ok(), fine, "{}", exchange.caller.user);
+            let request = RequestInfo { caller: Arc::new(caller), peer: Some(client(1)), ..RequestInfo::default() };
+            let result = flow_control.throttle(&request, &OnceLock::new()).read(Body::from("{}")).await;
+            assert_eq!(result.is_ok(), fine, "{}", request.caller.user);
         }
     }
 }

@@ -11,18 +11,8 @@ use piecework_api::{
 };
 use piecework_json::Value;
 
-use crate::{body, failure::Outcome, query::Query, write_options};
-
-#[derive(Debug, Clone, Default)]
-pub(crate) struct DeleteOptions {
-    pub(crate) grace_period_seconds: Option<i64>,
-    pub(crate) propagation: Option<Propagation>,
-    /// The old form: true is Orphan, false Background.
-    pub(crate) orphan_dependents: Option<bool>,
-    pub(crate) uid: Option<String>,
-    pub(crate) resource_version: Option<String>,
-    pub(crate) dry_run: bool,
-}
+use super::write_options;
+use crate::{codec::body, error::Outcome, request::query::Query, storage::deletion::DeleteOptions};
 
 pub(crate) fn read(headers: &HeaderMap, query: &Query, bytes: &Bytes) -> Outcome<DeleteOptions> {
     if !bytes.is_empty() {

@@ -12,16 +12,20 @@ use piecework_api::{
 };
 use piecework_json::Value;
 
-use crate::{
-    body, create,
-    failure::{Failure, Outcome},
-    negotiation::{self, Representation, Shape},
-    path::ResourcePath,
-    render,
-    respond::Answer,
-    state::Exchange,
-    update::{self, MAX_WRITE_RETRIES, Part, Wanted, Write},
+use super::{
+    Exchange, create,
     write_options::{self, Mode, WriteOptions},
+};
+use crate::{
+    codec::{
+        body,
+        negotiation::{self, Representation, Shape},
+        render,
+        response::Answer,
+    },
+    error::{Failure, Outcome},
+    registry::update::{self, MAX_WRITE_RETRIES, Wanted, Write},
+    request::{path::ResourcePath, subresource::Part},
 };
 
 const PATCH_TYPES: &[&str] = &[
@@ -42,17 +46,17 @@ fn patch_type(media_type: &str) -> Option<PatchType> {
     }
 }
 
-pub(crate) async fn patch(exchange: &Exchange, path: &ResourcePath, name: &str, part: Part, content: Body) -> Outcome<Answer> {
+pub(crate) async fn patch(exchange: &Exchange<'_>, path: &ResourcePath, name: &str, part: Part, content: Body) -> Outcome<Answer> {
     let kind = path.kind;
-    let media_type = body::media_type(&exchange.headers);
+    let media_type = body::media_type(&exchange.request.headers);
     let mode = if media_type == APPLY { Mode::Apply } else { Mode::Other };
-    let representation = negotiation::representation(&exchange.headers, Shape::One)?;
+    let representation = negotiation::representation(&exchange.request.headers, Shape::One)?;
     if mode == Mode::Other && patch_type(&media_type).is_none() {
         return Err(Status::unsupported_media_type(PATCH_TYPES).into());
     }
-    let options = write_options::of_patch(&exchange.query, mode)?;
-    let bytes = exchange.read(content).await?;
-    let write = Write { kind, namespace: path.namespace.as_deref(), name, part, dry_run: options.dry_run, by: &exchange.caller };
+    let options = write_options::of_patch(&exchange.request.query, mode)?;
+    let bytes = exchange.throttle.read(content).await?;
+    let write = Write { kind, namespace: path.namespace.as_deref(), name, part, dry_run: options.dry_run, by: &exchange.request.caller };
     let Some(patch_type) = patch_type(&media_type) else {
         return apply(exchange, &write, &options, representation, &bytes).await;
     };
@@ -60,7 +64,7 @@ pub(crate) async fn patch(exchange: &Exchange, path: &ResourcePath, name: &str, 
     if patch_type == PatchType::StrategicMerge {
         decode::whole_numbers(&mut value);
     }
-    let (object, warnings) = update::write(&exchange.state, &write, Some(&options.manager(&exchange.headers)), |old| {
+    let (object, warnings) = update::write(&exchange.state.registry, &write, Some(&options.manager(&exchange.request.headers)), |old| {
         let (named, rest) = split(old, patch_type, &value);
         let patched = patch::apply(kind.definition, named, patch_type, value.clone()).map_err(Failure::from)?;
 
@@ -70,7 +74,7 @@ pub(crate) async fn patch(exchange: &Exchange, path: &ResourcePath, name: &str, 
         Ok(Wanted { object: decoded.object, warnings: decoded.warnings, applied: None })
     })
     .await?;
-    let body = render::stored(&exchange.state, kind, &object, representation, &exchange.query)?;
+    let body = render::stored(&exchange.state.storage.clock, kind, &object, representation, &exchange.request.query)?;
     Ok(Answer::ok(body).warned(warnings))
 }
 
@@ -101,18 +105,18 @@ fn join(old: &Value, patched: &mut Value, rest: Vec<&str>) {
 
 /// Server-side apply: creates what does not exist.
 async fn apply(
-    exchange: &Exchange,
+    exchange: &Exchange<'_>,
     write: &Write<'_>,
     options: &WriteOptions,
     representation: Representation,
     bytes: &[u8],
 ) -> Outcome<Answer> {
     let kind = write.kind;
-    let manager = options.manager(&exchange.headers);
+    let manager = options.manager(&exchange.request.headers);
     let (config, config_warnings) = configuration(write, options, bytes)?;
     for _ in 0..=MAX_WRITE_RETRIES {
-        let written = update::write(&exchange.state, write, Some(&manager), |old| {
-            let time = exchange.state.time();
+        let written = update::write(&exchange.state.registry, write, Some(&manager), |old| {
+            let time = exchange.state.storage.time();
             let author = write.author(&manager, &time);
             let applied = managed_fields::apply(kind, Some(old), &config, &author, options.force)?;
             // What the configuration says about identity and version is checked like that of any other update.
@@ -122,7 +126,7 @@ async fn apply(
         let missing = matches!(&written, Err(Failure::Status(status)) if status.code == 404);
         if !missing || write.part != Part::Main {
             let (object, warnings) = written?;
-            let body = render::stored(&exchange.state, kind, &object, representation, &exchange.query)?;
+            let body = render::stored(&exchange.state.storage.clock, kind, &object, representation, &exchange.request.query)?;
             return Ok(Answer::ok(body).warned(config_warnings).warned(warnings));
         }
         if !meta::uid(&config).is_empty() {
@@ -131,7 +135,7 @@ async fn apply(
         }
         match create::applied(exchange, write, &config, options).await {
             Ok((object, warnings)) => {
-                let body = render::stored(&exchange.state, kind, &object, representation, &exchange.query)?;
+                let body = render::stored(&exchange.state.storage.clock, kind, &object, representation, &exchange.request.query)?;
                 return Ok(Answer::created(body).warned(config_warnings).warned(warnings));
             }
             // Somebody else was faster: merge with theirs.

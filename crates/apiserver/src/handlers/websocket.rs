@@ -7,15 +7,15 @@ use http::{HeaderMap, Response, StatusCode};
 use hyper::upgrade::{OnUpgrade, Upgraded};
 use hyper_util::rt::TokioIo;
 
-use crate::state::Exchange;
+use super::Exchange;
 
 pub(crate) fn switch<F: Future<Output = ()> + Send>(
-    exchange: &Exchange,
+    exchange: &Exchange<'_>,
     head: HeaderMap,
     upgrade: OnUpgrade,
     send: impl FnOnce(TokioIo<Upgraded>) -> F + Send + 'static,
 ) -> Response<Body> {
-    let connection = exchange.connection.clone().unwrap_or_default();
+    let connection = exchange.request.connection.clone().unwrap_or_default();
     tokio::spawn(async move {
         match upgrade.await {
             Ok(upgraded) => tokio::select! {

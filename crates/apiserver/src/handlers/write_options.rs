@@ -9,7 +9,7 @@ use piecework_api::{
     status::{FieldError, Status},
 };
 
-use crate::{failure::Outcome, query::Query};
+use crate::{error::Outcome, request::query::Query};
 
 /// Longest `fieldManager`, in bytes (spec/api.md 6.10).
 pub const MAX_FIELD_MANAGER: usize = 128;

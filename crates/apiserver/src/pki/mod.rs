@@ -8,8 +8,8 @@ mod error;
 mod files;
 mod issue;
 mod kubeconfig;
-mod renewed;
-mod requested;
+mod renewal;
+mod request;
 mod shared;
 mod subject;
 mod tls;
@@ -36,7 +36,7 @@ use sha2::{Digest, Sha256};
 
 use crate::clock;
 use error::invalid;
-use renewed::{Issued, Renewed};
+use renewal::{Issued, Renewed};
 use tls::ClientAuth;
 
 /// Name of the CA in its certificate.

@@ -12,7 +12,7 @@ use rcgen::{
 };
 
 use super::{Error, Pki, certificate_der, error::invalid, pem, subject};
-use crate::{access::nodes, clock};
+use crate::{clock, identity::NODES_GROUP};
 
 /// How far back a certificate begins, so that clocks may differ a little (upstream's).
 const BACKDATE_SECONDS: i64 = 300;
@@ -43,7 +43,7 @@ fn parameters(request: &Request, usages: &[String], seconds: Option<i64>, now: T
     let mut params = CertificateParams::default();
     let instant = |second: i64| rcgen::date_time_ymd(1970, 1, 1) + Duration::from_secs(second.max(0).unsigned_abs());
     // Not one of a few hours: renewals go by the share of its time that is over.
-    let of_node = seconds.is_none() && request.names.groups.iter().any(|group| group == nodes::GROUP);
+    let of_node = seconds.is_none() && request.names.groups.iter().any(|group| group == NODES_GROUP);
     params.not_before = instant(now.as_second() - if of_node { NODE_BACKDATE_SECONDS } else { BACKDATE_SECONDS });
     params.not_after = instant(now.as_second() + seconds.unwrap_or(ISSUED_SECONDS).min(ISSUED_SECONDS));
     params.use_authority_key_identifier_extension = true;
@@ -86,7 +86,7 @@ mod tests {
     use x509_parser::prelude::{FromDer, X509Certificate};
 
     use super::*;
-    use crate::authentication;
+    use crate::authn;
 
     #[test]
     fn what_is_signed_is_what_was_asked_for() {
@@ -101,7 +101,7 @@ mod tests {
         let usages = ["digital signature".to_owned(), "server auth".to_owned()];
         let text = pki.sign_request(&request, &usages, Some(3600)).unwrap();
         let der = certificate_der(&text).unwrap();
-        let identity = authentication::from_certificate(&der).unwrap();
+        let identity = authn::from_certificate(&der).unwrap();
         assert_eq!((identity.user.as_str(), identity.groups.as_slice()), ("system:node:n1", &["system:nodes".to_owned()][..]));
         let (_, parsed) = X509Certificate::from_der(&der).unwrap();
         assert_eq!(parsed.public_key().raw, request.public_key);

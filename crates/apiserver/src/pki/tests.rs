@@ -7,7 +7,7 @@ use std::os::unix::fs::PermissionsExt;
 use x509_parser::prelude::FromDer;
 
 use super::*;
-use crate::authentication;
+use crate::authn;
 
 #[test]
 fn created_once_private_and_reused() {
@@ -68,7 +68,7 @@ fn the_subject_is_the_identity() {
     let dir = tempfile::tempdir().unwrap();
     let pki = Pki::open(dir.path()).unwrap();
     let (certificate, _) = pki.client_certificate("system:node:n1", &["system:nodes", "x"]).unwrap();
-    let identity = authentication::from_certificate(&certificate_der(&certificate).unwrap()).unwrap();
+    let identity = authn::from_certificate(&certificate_der(&certificate).unwrap()).unwrap();
     assert_eq!(identity.user, "system:node:n1");
     assert_eq!(identity.groups, ["system:nodes", "x"]);
     let many: Vec<String> = (0..subject::MAX_GROUPS).map(|number| format!("team-{number}-ü")).collect();
@@ -76,7 +76,7 @@ fn the_subject_is_the_identity() {
     let long = "x".repeat(300);
     let (certificate, _) = pki.client_certificate(&long, &many).unwrap();
     let der = certificate_der(&certificate).unwrap();
-    let identity = authentication::from_certificate(&der).unwrap();
+    let identity = authn::from_certificate(&der).unwrap();
     assert_eq!((identity.user.as_str(), identity.groups.len()), (long.as_str(), many.len()));
     assert_eq!(identity.groups, many);
     // The CA still vouches for it.

@@ -12,7 +12,7 @@ use std::{
 use piecework_fairness::name;
 use tokio::sync::Notify;
 
-/// A user and one of its programs, by the names of `fairness`.
+/// A user and one of its programs, by the names of `flow_control::seats`.
 pub(crate) type Holder = [u64; 2];
 
 /// Of requests that came over a socket. A handle; clones are the same connection.

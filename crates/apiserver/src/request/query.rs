@@ -7,7 +7,7 @@ use std::num::{IntErrorKind, ParseIntError};
 use percent_encoding::percent_decode_str;
 use piecework_api::status::Status;
 
-use crate::failure::Outcome;
+use crate::error::Outcome;
 
 /// Decoded `key=value` pairs in the order they were sent.
 #[derive(Debug, Clone, Default)]

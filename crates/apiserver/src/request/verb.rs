@@ -4,7 +4,7 @@
 
 use http::Method;
 
-use crate::{
+use super::{
     path::{ResourcePath, Target},
     query::Query,
 };

@@ -15,7 +15,8 @@ use piecework_api::{events, kinds::Kind, meta, protobuf};
 use piecework_json::Value;
 use piecework_store::{Change, Entry, Revision};
 
-use crate::{aside, deletion, failure::Outcome, keys, object_text, state::State};
+use super::{deletion, keys, object_json};
+use crate::{error::Outcome, offload};
 
 /// Most stored bytes whose decoded objects are kept; decoded they take several times as much. Room for the Pods of a large Job between
 /// two of their writes.
@@ -60,7 +61,7 @@ impl Decoded {
     pub(crate) fn json(&self) -> Bytes {
         // To keep a copy of stored bytes would cost more than to make it again.
         let known = self.stored.as_ref().and_then(|(value, revision)| keys::versioned(value, *revision));
-        known.unwrap_or_else(|| self.json.get_or_init(|| object_text::line(&self.object)).clone())
+        known.unwrap_or_else(|| self.json.get_or_init(|| object_json::line(&self.object)).clone())
     }
 
     /// `{"type":…,"object":…}` and the end of the line.
@@ -70,7 +71,7 @@ impl Decoded {
     }
 
     fn written_line(&self, event: &str) -> Bytes {
-        object_text::event(event, &self.json()).into()
+        object_json::event(event, &self.json()).into()
     }
 
     /// In its envelope; every stored kind has a message.
@@ -106,19 +107,6 @@ enum Coming {
 #[derive(Default)]
 pub(crate) struct DecodedObjects(Mutex<Kept>);
 
-/// Lets them grow old, after the indexes of access have seen them, until the server is dropped.
-pub(crate) fn spawn(state: &Arc<State>) {
-    let weak = Arc::downgrade(state);
-    tokio::spawn(async move {
-        loop {
-            tokio::time::sleep(DECODED_INTERVAL).await;
-            let Some(state) = weak.upgrade() else { return };
-            state.access.keep_up(&state).await;
-            state.decoded.age();
-        }
-    });
-}
-
 impl DecodedObjects {
     /// The object of an entry.
     pub(crate) fn get(&self, kind: &Kind, entry: &Entry) -> Outcome<Arc<Decoded>> {
@@ -126,7 +114,7 @@ impl DecodedObjects {
             return Ok(known);
         }
         // Requests that are small themselves come here too: a token, and each use of it, needs its Pod.
-        let object = aside::compute(entry.value.len(), || keys::decode(kind, entry))?;
+        let object = offload::compute(entry.value.len(), || keys::decode(kind, entry))?;
         let decoded = Decoded::new(object, entry.value.len() + entry.key.len(), None);
         self.keep((entry.mod_revision, entry.key.clone(), kind.group), &decoded);
         Ok(decoded)

@@ -6,17 +6,15 @@
 //! In: who writes, and whether that makes an object or makes one larger. Out: leave, or 429 with `Retry-After`. Never: a refusal of what
 //! makes room (deletions, finalizers that go), or of what controllers and nodes report about work that was accepted.
 //!
-//! Writes that are under way are not counted, so the limit may be passed by as many objects as there are seats (`fairness`).
+//! Writes that are under way are not counted, so the limit may be passed by as many objects as there are seats (`flow_control::seats`).
 
 use piecework_api::status::Status;
 use piecework_store::Held;
 
+use super::Storage;
 use crate::{
-    access::{self, nodes},
-    authentication::Identity,
-    failure::Outcome,
-    fairness::FULL_RETRY_SECONDS,
-    state::State,
+    error::{FULL_RETRY_SECONDS, Outcome},
+    identity::{self, Identity, node_name},
 };
 
 /// Bytes of objects in the store from which on it counts as full, unless `--store-limit` says otherwise.
@@ -50,8 +48,8 @@ pub(crate) enum Growth {
 }
 
 /// 429 when the store is too full for this write of the object under `key`.
-pub(crate) fn check(state: &State, by: &Identity, key: &str, growth: Growth) -> Outcome<()> {
-    let (held, limit) = (state.store.held(key.trim_end_matches(|letter| letter != '/')), limit(state));
+pub(crate) fn check(storage: &Storage, by: &Identity, key: &str, growth: Growth) -> Outcome<()> {
+    let (held, limit) = (storage.store.held(key.trim_end_matches(|letter| letter != '/')), limit(storage));
     let advice = "delete what is not needed any more, or start the server with a higher";
     let refusal = |message: String| Err(Status::too_many_requests(message, FULL_RETRY_SECONDS).into());
     if !allows(held, limit, by, growth) {
@@ -61,7 +59,7 @@ pub(crate) fn check(state: &State, by: &Identity, key: &str, growth: Growth) -> 
              {advice} --store-limit"
         ));
     }
-    let Some(memory) = state.memory_limit.get() else { return Ok(()) };
+    let Some(memory) = storage.memory_limit.get() else { return Ok(()) };
     let (all, limit) = ((memory.held)(), memory.bytes);
     if allows(Held { all, in_directory: held.in_directory.saturating_mul(DECODED_TIMES_STORED) }, limit, by, growth) {
         return Ok(());
@@ -76,29 +74,29 @@ fn allows(held: Held, limit: usize, by: &Identity, growth: Growth) -> bool {
     }
     let reserve = held.all - limit < limit / RESERVE_PARTS;
     let modest = held.in_directory < limit / MODEST_PARTS;
-    let component = by.user.starts_with(COMPONENTS) || nodes::name_of(by).is_some();
+    let component = by.user.starts_with(COMPONENTS) || node_name(by).is_some();
     match growth {
         // Without a Lease or a Node nobody would be there to clear up.
         Growth::NewObject if component => reserve || modest,
         Growth::LargerObject(_) if component => true,
-        Growth::LargerObject(bytes) if bytes <= SMALL_GROWTH_BYTES => reserve || access::all_powerful(by),
+        Growth::LargerObject(bytes) if bytes <= SMALL_GROWTH_BYTES => reserve || identity::all_powerful(by),
         Growth::NewObject | Growth::LargerObject(_) => reserve && modest,
     }
 }
 
-fn limit(state: &State) -> usize {
-    state.store_limit.get().copied().unwrap_or(STORE_LIMIT_BYTES)
+fn limit(storage: &Storage) -> usize {
+    storage.store_limit.get().copied().unwrap_or(STORE_LIMIT_BYTES)
 }
 
 /// What is held and its limits, in the Prometheus text format.
-pub(crate) fn metrics(state: &State) -> String {
+pub(crate) fn metrics(storage: &Storage) -> String {
     let gauge = |name: &str, help: &str, bytes: usize| format!("# HELP {name} {help}\n# TYPE {name} gauge\n{name} {bytes}\n");
-    let memory = state.memory_limit.get().map(|memory| {
+    let memory = storage.memory_limit.get().map(|memory| {
         gauge("piecework_memory_bytes", "What the process holds, without files.", (memory.held)())
             + &gauge("piecework_memory_limit_bytes", "From where on the memory counts as full.", memory.bytes)
     });
-    gauge("piecework_store_bytes", "What the present objects take.", state.store.held("").all)
-        + &gauge("piecework_store_limit_bytes", "From where on the store counts as full.", limit(state))
+    gauge("piecework_store_bytes", "What the present objects take.", storage.store.held("").all)
+        + &gauge("piecework_store_limit_bytes", "From where on the store counts as full.", limit(storage))
         + &memory.unwrap_or_default()
 }
 
@@ -136,7 +134,7 @@ mod tests {
     async fn a_full_store_refuses_what_is_new_until_room_is_made() {
         let server = server().await;
         let (large, small) = (format!("{CONFIGMAPS}/large"), format!("{CONFIGMAPS}/small"));
-        let limit = server.api.state.store.held("").all + 10_000;
+        let limit = server.api.storage.store.held("").all + 10_000;
         let data = |bytes: usize| json!({"data": {"a": "x".repeat(bytes)}});
         server.api.limit_store(limit);
         server.post(CONFIGMAPS, &configmap("small", json!({}))).await.expect(201);

@@ -8,7 +8,7 @@ use piecework_api::{decode::not_base64, status::Status};
 use piecework_store::Revision;
 use serde::{Deserialize, Serialize};
 
-use crate::failure::Outcome;
+use crate::error::Outcome;
 
 const VERSION: &str = "meta.k8s.io/v1";
 

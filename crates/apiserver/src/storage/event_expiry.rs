@@ -16,7 +16,8 @@ use piecework_json::fields_of;
 use piecework_store::{Entry, Error as StoreError, Expect, Held, Op, Transaction};
 use serde::Deserialize;
 
-use crate::{delete::DELETIONS_AT_ONCE, failure::Outcome, keys, state::State};
+use super::{Storage, deletion::DELETIONS_AT_ONCE, keys};
+use crate::error::Outcome;
 
 /// How long an Event is kept after it last happened.
 pub const EVENT_TIME_TO_LIVE: Duration = Duration::from_secs(3600);
@@ -31,15 +32,15 @@ pub const EVENTS_OF_DELETED_KEPT: usize = 1000;
 pub const EVENTS_LOOKED_AT: usize = 500;
 
 /// Runs until the server is dropped.
-pub(crate) fn spawn(state: &Arc<State>) {
-    let weak: Weak<State> = Arc::downgrade(state);
+pub(crate) fn spawn(storage: &Arc<Storage>) {
+    let weak: Weak<Storage> = Arc::downgrade(storage);
     tokio::spawn(async move {
         let mut last: Option<Look> = None;
         loop {
             tokio::time::sleep(EVENT_EXPIRY_INTERVAL).await;
-            let Some(state) = weak.upgrade() else { return };
-            if !last.as_ref().is_some_and(|last| last.still_holds(&state, state.now())) {
-                last = expire(&state, state.now()).await.inspect_err(|error| tracing::warn!(%error, "deleting expired events")).ok();
+            let Some(storage) = weak.upgrade() else { return };
+            if !last.as_ref().is_some_and(|last| last.still_holds(&storage, storage.now())) {
+                last = expire(&storage, storage.now()).await.inspect_err(|error| tracing::warn!(%error, "deleting expired events")).ok();
             }
         }
     });
@@ -56,8 +57,8 @@ pub(crate) struct Look {
 
 impl Look {
     /// Whether another would find nothing. To read them all again would be a quarter of what an idle server does.
-    fn still_holds(&self, state: &State, now: Timestamp) -> bool {
-        self.deleted == 0 && now <= self.next_expiry && state.store.held(&prefix()) == self.held
+    fn still_holds(&self, storage: &Storage, now: Timestamp) -> bool {
+        self.deleted == 0 && now <= self.next_expiry && storage.store.held(&prefix()) == self.held
     }
 }
 
@@ -66,12 +67,12 @@ fn prefix() -> String {
 }
 
 /// Deletes the Events whose last sign of life is older than the limit, and those that are too many.
-pub(crate) async fn expire(state: &State, now: Timestamp) -> Outcome<Look> {
+pub(crate) async fn expire(storage: &Storage, now: Timestamp) -> Outcome<Look> {
     let prefix = prefix();
-    let mut look = Look { deleted: 0, held: state.store.held(&prefix), next_expiry: after_time_to_live(now) };
-    let events = state.store.list(&prefix, None, 0, None).await?.entries;
+    let mut look = Look { deleted: 0, held: storage.store.held(&prefix), next_expiry: after_time_to_live(now) };
+    let events = storage.store.list(&prefix, None, 0, None).await?.entries;
     let are_many = events.len() > EVENTS_OF_DELETED_KEPT;
-    let is_deleted = |event: &Entry| are_many && involved_key(&event.value).is_some_and(|key| state.store.size(&key) == 0);
+    let is_deleted = |event: &Entry| are_many && involved_key(&event.value).is_some_and(|key| storage.store.size(&key) == 0);
     let (of_deleted, mut events): (Vec<_>, Vec<_>) = events.into_iter().partition(is_deleted);
     let (mut surplus, of_deleted) = part_surplus(of_deleted, &prefix, EVENTS_OF_DELETED_KEPT);
     events.extend(of_deleted);
@@ -92,7 +93,7 @@ pub(crate) async fn expire(state: &State, now: Timestamp) -> Outcome<Look> {
     }
     for some in deletions.chunks(DELETIONS_AT_ONCE) {
         // A transaction each: an Event that was counted up meanwhile must not keep the others.
-        for outcome in join_all(some.iter().map(|op| state.store.commit(Transaction { ops: vec![op.clone()], relaxed: true }))).await {
+        for outcome in join_all(some.iter().map(|op| storage.store.commit(Transaction { ops: vec![op.clone()], relaxed: true }))).await {
             match outcome {
                 Ok(_) => look.deleted += 1,
                 Err(StoreError::Conflict { .. }) => {}
@@ -203,17 +204,17 @@ mod tests {
     #[tokio::test]
     async fn a_look_holds_until_an_event_expires_or_an_object_comes_or_goes() {
         let server = server().await;
-        let (state, written) = (&server.api.state, server.api.state.now());
-        let look = async || expire(state, written + EVENT_TIME_TO_LIVE / 2).await.expect("a store that works");
+        let (storage, written) = (&server.api.storage, server.api.storage.now());
+        let look = async || expire(storage, written + EVENT_TIME_TO_LIVE / 2).await.expect("a store that works");
         server.post(CONFIGMAPS, &configmap("a", json!({}))).await.expect(201);
         let first = look().await;
         let about = json!({"apiVersion": "v1", "kind": "ConfigMap", "namespace": "default", "name": "a"});
         server.post(EVENTS, &json!({"metadata": {"name": "e"}, "involvedObject": about})).await.expect(201);
-        assert!(!first.still_holds(state, written));
+        assert!(!first.still_holds(storage, written));
         let (second, end) = (look().await, written + EVENT_TIME_TO_LIVE);
-        assert!(second.still_holds(state, end - EVENT_EXPIRY_INTERVAL) && !second.still_holds(state, end + EVENT_EXPIRY_INTERVAL));
+        assert!(second.still_holds(storage, end - EVENT_EXPIRY_INTERVAL) && !second.still_holds(storage, end + EVENT_EXPIRY_INTERVAL));
         server.delete(&format!("{CONFIGMAPS}/a"), None).await.expect(200);
-        assert!(!second.still_holds(state, written));
+        assert!(!second.still_holds(storage, written));
     }
 
     #[tokio::test]
@@ -228,10 +229,10 @@ mod tests {
             let about = json!({"apiVersion": "v1", "kind": kind, "namespace": "default", "name": name});
             server.post(EVENTS, &json!({"metadata": {"name": format!("e{number}")}, "involvedObject": about})).await.expect(201);
         }
-        let state = &server.api.state;
-        assert_eq!(expire(state, state.now()).await.ok().map(|look| look.deleted), Some(0));
+        let storage = &server.api.storage;
+        assert_eq!(expire(storage, storage.now()).await.ok().map(|look| look.deleted), Some(0));
         server.delete(&format!("{CONFIGMAPS}/goes"), None).await.expect(200);
-        assert_eq!(expire(state, state.now()).await.ok().map(|look| look.deleted), Some(2));
+        assert_eq!(expire(storage, storage.now()).await.ok().map(|look| look.deleted), Some(2));
         for (number, code) in [200, 200, 404, 404, 200].into_iter().enumerate() {
             server.get(&format!("{EVENTS}/e{number}")).await.expect(code);
         }

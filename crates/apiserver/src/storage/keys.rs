@@ -8,10 +8,8 @@ use piecework_api::{defaults, events, kinds::Kind, managed_fields, status::Statu
 use piecework_json::{Map, Value};
 use piecework_store::{Entry, Revision};
 
-use crate::{
-    failure::Outcome,
-    object_text::{Earlier, unversioned},
-};
+use super::object_json::{Earlier, unversioned};
+use crate::{error::Outcome, strategy::KindStrategy};
 
 /// The prefix of all keys of a kind, in one namespace or in all. Ends with a slash.
 pub(crate) fn collection(kind: &Kind, namespace: Option<&str>) -> String {
@@ -118,7 +116,7 @@ fn same_without(left: &Value, right: &Value, path: &[&str]) -> bool {
 
 /// Whether writes of this kind may be acknowledged before they are synced: what is rewritten all the time or only informs.
 pub(crate) fn relaxed(kind: &Kind) -> bool {
-    matches!((kind.group, kind.kind), ("", "Event") | ("events.k8s.io", "Event") | ("coordination.k8s.io", "Lease"))
+    KindStrategy::for_kind(kind).relaxed_durability
 }
 
 #[cfg(test)]

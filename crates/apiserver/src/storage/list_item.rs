@@ -7,10 +7,11 @@ use piecework_api::kinds::Kind;
 use piecework_json::Value;
 use piecework_store::Entry;
 
-use crate::{decoded::CHECKED_REVISIONS, failure::Outcome, keys, list_options::ListOptions, object_text, state::State};
+use super::{Storage, cache::CHECKED_REVISIONS, keys, list_options::ListOptions, object_json};
+use crate::{error::Outcome, strategy::KindStrategy};
 
 pub(crate) struct Found<'a> {
-    state: &'a State,
+    storage: &'a Storage,
     kind: &'a Kind,
     pub(crate) entry: &'a Entry,
     decoded: Option<Value>,
@@ -18,34 +19,33 @@ pub(crate) struct Found<'a> {
 
 impl<'a> Found<'a> {
     /// None: it has to be decoded before it can be sent.
-    pub(crate) fn as_stored(state: &'a State, kind: &'a Kind, entry: &'a Entry) -> Option<Self> {
-        Some(Found { state, kind, entry, decoded: None }).filter(Found::is_current)
+    pub(crate) fn as_stored(storage: &'a Storage, kind: &'a Kind, entry: &'a Entry) -> Option<Self> {
+        Some(Found { storage, kind, entry, decoded: None }).filter(Found::is_current)
     }
 
     fn is_current(&self) -> bool {
-        // Events are stored in one of their two forms, whichever they came in.
-        self.entry.mod_revision > self.state.began_at && self.kind.kind != "Event"
+        self.entry.mod_revision > self.storage.began_at && !KindStrategy::for_kind(self.kind).converted_on_read
     }
 
     /// None: the selectors do not want it.
-    pub(crate) fn selected(state: &'a State, kind: &'a Kind, entry: &'a Entry, options: &ListOptions) -> Outcome<Option<Self>> {
+    pub(crate) fn selected(storage: &'a Storage, kind: &'a Kind, entry: &'a Entry, options: &ListOptions) -> Outcome<Option<Self>> {
         if options.selects_all() {
-            return Ok(Some(Found { state, kind, entry, decoded: None }));
+            return Ok(Some(Found { storage, kind, entry, decoded: None }));
         }
         if !options.prefilter.may_match(&entry.key, &entry.value) {
             return Ok(None);
         }
-        if let Some(found) = Found::as_stored(state, kind, entry)
+        if let Some(found) = Found::as_stored(storage, kind, entry)
             && let Some(matches) = options.matches_text(kind, &entry.value)
         {
             return Ok(matches.then_some(found));
         }
-        let object = state.decoded.peek(kind, entry)?;
-        Ok(options.matches(kind, &object).then_some(Found { state, kind, entry, decoded: Some(object) }))
+        let object = storage.decoded.peek(kind, entry)?;
+        Ok(options.matches(kind, &object).then_some(Found { storage, kind, entry, decoded: Some(object) }))
     }
 
     pub(crate) fn object(self) -> Outcome<Value> {
-        self.decoded.map_or_else(|| self.state.decoded.peek(self.kind, self.entry), Ok)
+        self.decoded.map_or_else(|| self.storage.decoded.peek(self.kind, self.entry), Ok)
     }
 
     /// Adds it in one line, without the line's end.
@@ -60,6 +60,6 @@ impl<'a> Found<'a> {
             );
             return Ok(());
         }
-        self.object().map(|object| object_text::write(out, &object))
+        self.object().map(|object| object_json::write(out, &object))
     }
 }

@@ -12,7 +12,8 @@ use piecework_api::{
 use piecework_json::{Value, fields_of};
 use piecework_store::Revision;
 
-use crate::{continue_token::ContinueToken, failure::Outcome, prefilter::Prefilter, query::Query, revisions};
+use super::{continue_token::ContinueToken, prefilter::Prefilter, revisions};
+use crate::{error::Outcome, request::query::Query};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Purpose {
@@ -169,7 +170,7 @@ mod tests {
             ("labelSelector=phase!=Failed", false),
         ] {
             let options = read(&Query::parse(Some(query)), kind, Purpose::List).unwrap();
-            let of_text = options.matches_text(kind, &crate::keys::encode(&pod));
+            let of_text = options.matches_text(kind, &crate::storage::keys::encode(&pod));
             assert_eq!((of_text, options.matches(kind, &pod)), (Some(expected), expected), "{query}");
         }
     }

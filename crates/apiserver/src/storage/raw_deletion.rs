@@ -1,6 +1,6 @@
 //! What a deletion needs of a stored object, read from its text. Old Pods go by the thousand, and nobody has them decoded any more.
 //!
-//! In: entries that could be sent as they are stored (`found`). Out: the fields that decide a deletion; the last state, as clients get it.
+//! In: entries that could be sent as they are stored (`list_item`). Out: the fields that decide a deletion; the last state, as clients get it.
 //! Never: another state than decoding would give; a guess: of unusual text there is nothing, and the caller decodes.
 
 use jiff::Timestamp;
@@ -11,7 +11,8 @@ use piecework_json::{
 };
 use piecework_store::{Entry, Revision};
 
-use crate::{aside::LARGE_BYTES, decoded::CHECKED_REVISIONS, deletion, found::Found, keys, state::State};
+use super::{Storage, cache::CHECKED_REVISIONS, deletion, keys, list_item::Found};
+use crate::offload::LARGE_BYTES;
 
 /// All that `deletion::plan`, the preconditions and the rule for nodes read.
 const OUTLINE: Excerpt = Only(&[
@@ -28,8 +29,8 @@ const MARKS: [&str; 3] = ["deletionGracePeriodSeconds", "deletionTimestamp", "ge
 const MARK_BYTES: usize = 160;
 
 /// Whether its text serves, and serves better than its object.
-pub(crate) fn is_undecoded(state: &State, kind: &Kind, entry: &Entry) -> bool {
-    entry.value.len() < LARGE_BYTES && Found::as_stored(state, kind, entry).is_some() && state.decoded.known(kind, entry).is_none()
+pub(crate) fn is_undecoded(storage: &Storage, kind: &Kind, entry: &Entry) -> bool {
+    entry.value.len() < LARGE_BYTES && Found::as_stored(storage, kind, entry).is_some() && storage.decoded.known(kind, entry).is_none()
 }
 
 /// A few fields of the object, and its resourceVersion. Must never be stored or sent.

@@ -7,10 +7,10 @@ use std::time::Duration;
 use piecework_api::status::Status;
 use piecework_store::Revision;
 
+use super::Storage;
 use crate::{
-    failure::Outcome,
-    query::{self, Whole},
-    state::State,
+    error::Outcome,
+    request::query::{self, Whole},
 };
 
 /// How long a read waits for a revision that does not exist yet.
@@ -27,14 +27,14 @@ pub(crate) fn parse(text: &str) -> Outcome<Revision> {
 }
 
 /// Returns when the store has reached `wanted`.
-pub(crate) async fn reached(state: &State, wanted: Revision) -> Outcome<()> {
-    let current = state.store.revision().await?;
+pub(crate) async fn reached(storage: &Storage, wanted: Revision) -> Outcome<()> {
+    let current = storage.store.revision().await?;
     if current >= wanted {
         return Ok(());
     }
     let waited = tokio::time::timeout(FRESHNESS_TIMEOUT, async {
-        let Ok(_place) = state.fairness.waiting_for_revisions.try_acquire() else { return Ok(false) };
-        let mut changes = state.store.watch("/", current).await?;
+        let Ok(_place) = storage.revision_waiters.try_acquire() else { return Ok(false) };
+        let mut changes = storage.store.watch("/", current).await?;
         while let Some(batch) = changes.recv().await {
             if batch?.iter().any(|change| change.revision >= wanted) {
                 return Ok(true);
@@ -61,7 +61,7 @@ mod tests {
     #[tokio::test]
     async fn only_so_many_wait() {
         let server = crate::tests::server().await;
-        let wait = || tokio::task::unconstrained(reached(&server.api.state, Revision::MAX)).boxed();
+        let wait = || tokio::task::unconstrained(reached(&server.api.storage, Revision::MAX)).boxed();
         let mut waiting: Vec<_> = (0..WAITING_FOR_REVISIONS).map(|_| wait()).collect();
         assert!(waiting.iter_mut().all(|one| one.now_or_never().is_none()));
         assert!(matches!(wait().now_or_never(), Some(Err(_))));

@@ -1,25 +1,22 @@
-//! GET of a collection (spec/api.md 6.3).
+//! Scans a collection with selectors and pagination (spec/api.md 6.3).
 //!
-//! In: checked options. Out: objects of one revision, one after the other; a token for the next page. Never: pages of different revisions
-//! under one token.
+//! All pages reached through one continue token show the same revision.
 
-use axum::body::Body;
-use http::Response;
 use piecework_api::{kinds::Kind, status::Status};
 use piecework_json::json;
 use piecework_store::{Error as StoreError, Page, Revision};
 
-use crate::{
-    aside,
+use super::{
+    Storage,
     continue_token::ContinueToken,
-    failure::{Failure, Outcome},
-    found::Found,
     keys,
-    list_options::{self, ListOptions, Purpose, VersionMatch},
-    list_writer::ListWriter,
-    path::ResourcePath,
+    list_item::Found,
+    list_options::{ListOptions, VersionMatch},
     revisions,
-    state::{Exchange, State},
+};
+use crate::{
+    error::{Failure, Outcome},
+    offload,
 };
 
 /// How many entries a limited list with selectors looks at in its first read of the store; each further one takes four times as many.
@@ -37,39 +34,23 @@ pub(crate) struct Listed {
 /// Gets the objects of a list, in the order of their keys.
 pub(crate) type Each<'a> = &'a mut (dyn FnMut(Found<'_>) -> Outcome<()> + Send);
 
-pub(crate) async fn list(exchange: &Exchange, path: &ResourcePath) -> Outcome<Response<Body>> {
-    let mut writer = ListWriter::new(exchange, path.kind)?;
-    let options = list_options::read(&exchange.query, path.kind, Purpose::List)?;
-    let listed = visit_in_turn(exchange, path, &options, &mut |found| writer.add(found)).await?;
-    writer.finish(&listed)
-}
-
-/// For a request that has no seat yet.
-pub(crate) async fn visit_in_turn(exchange: &Exchange, path: &ResourcePath, options: &ListOptions, each: Each<'_>) -> Outcome<Listed> {
-    let (state, kind, namespace) = (&exchange.state, path.kind, path.namespace.as_deref());
-    // A revision of the future is waited for without a seat.
-    let at = snapshot(state, options).await?;
-    let looked_at = match only_name(kind, namespace, options, at) {
-        Some(_) => 0,
-        // What there was then, and how much has happened since, nobody knows before it is read.
-        None if at.is_some() => usize::MAX,
-        None => state.store.held(&keys::collection(kind, namespace)).in_directory,
-    };
-    exchange.sit_to_list(looked_at).await?;
-    visit_at(state, kind, namespace, options, at, each).await
-}
-
-pub(crate) async fn visit(state: &State, kind: &Kind, namespace: Option<&str>, options: &ListOptions, each: Each<'_>) -> Outcome<Listed> {
-    visit_at(state, kind, namespace, options, snapshot(state, options).await?, each).await
+pub(crate) async fn visit(
+    storage: &Storage,
+    kind: &Kind,
+    namespace: Option<&str>,
+    options: &ListOptions,
+    each: Each<'_>,
+) -> Outcome<Listed> {
+    visit_at(storage, kind, namespace, options, snapshot(storage, options).await?, each).await
 }
 
 /// Of the one object that can match, if it can be looked up.
-fn only_name<'a>(kind: &Kind, namespace: Option<&str>, options: &'a ListOptions, at: Option<Revision>) -> Option<&'a str> {
+pub(crate) fn only_name<'a>(kind: &Kind, namespace: Option<&str>, options: &'a ListOptions, at: Option<Revision>) -> Option<&'a str> {
     options.fields.name().filter(|_| at.is_none() && (namespace.is_some() || !kind.namespaced()))
 }
 
-async fn visit_at(
-    state: &State,
+pub(crate) async fn visit_at(
+    storage: &Storage,
     kind: &Kind,
     namespace: Option<&str>,
     options: &ListOptions,
@@ -77,7 +58,7 @@ async fn visit_at(
     each: Each<'_>,
 ) -> Outcome<Listed> {
     if let Some(name) = only_name(kind, namespace, options, at) {
-        return by_name(state, kind, namespace, name, options, each).await;
+        return by_name(storage, kind, namespace, name, options, each).await;
     }
     let prefix = keys::collection(kind, namespace);
     let mut start = options.token.as_ref().map(|token| format!("{prefix}{}", token.start));
@@ -88,10 +69,10 @@ async fn visit_at(
         (limit, false) => limit.max(SELECTOR_CHUNK),
     };
     loop {
-        let page = state.store.list(&prefix, start.as_deref(), chunk, at).await.map_err(|error| expired(error, options))?;
+        let page = storage.store.list(&prefix, start.as_deref(), chunk, at).await.map_err(|error| expired(error, options))?;
         at = Some(page.revision);
         let size = page.entries.iter().map(|entry| entry.value.len()).sum();
-        let full_at = aside::compute(size, || take(state, kind, &page, options, &mut taken, each))?;
+        let full_at = offload::compute(size, || take(storage, kind, &page, options, &mut taken, each))?;
         let next = match full_at {
             Some(index) => page.entries.get(index).map(|entry| entry.key.clone()).or_else(|| page.next.clone()),
             None => page.next.clone(),
@@ -112,12 +93,12 @@ async fn visit_at(
 }
 
 /// The revision that the list must be a snapshot of; None is the latest.
-async fn snapshot(state: &State, options: &ListOptions) -> Outcome<Option<Revision>> {
+pub(crate) async fn snapshot(storage: &Storage, options: &ListOptions) -> Outcome<Option<Revision>> {
     if let Some(token) = &options.token {
         return Ok(Some(token.rv).filter(|revision| *revision > 0));
     }
     let Some(wanted) = options.revision.filter(|revision| *revision > 0) else { return Ok(None) };
-    revisions::reached(state, wanted).await?;
+    revisions::reached(storage, wanted).await?;
     let exact = match options.version_match {
         Some(VersionMatch::Exact) => true,
         Some(VersionMatch::NotOlderThan) => false,
@@ -127,7 +108,7 @@ async fn snapshot(state: &State, options: &ListOptions) -> Outcome<Option<Revisi
 }
 
 async fn by_name(
-    state: &State,
+    storage: &Storage,
     kind: &Kind,
     namespace: Option<&str>,
     name: &str,
@@ -137,18 +118,18 @@ async fn by_name(
     // The value comes from a query: only something that can be one key segment is looked up.
     let possible = !name.is_empty() && !name.contains('/');
     let (entry, revision) =
-        if possible { state.store.get(&keys::object(kind, namespace, name)).await? } else { (None, state.store.revision().await?) };
+        if possible { storage.store.get(&keys::object(kind, namespace, name)).await? } else { (None, storage.store.revision().await?) };
     if let Some(entry) = entry {
-        aside::compute(entry.value.len(), || Found::selected(state, kind, &entry, options)?.map_or(Ok(()), each))?;
+        offload::compute(entry.value.len(), || Found::selected(storage, kind, &entry, options)?.map_or(Ok(()), each))?;
     }
     Ok(Listed { revision, token: None, remaining: None })
 }
 
 /// Hands over the matching objects of a page, and counts them. Out: where the limit was reached, as the index of the first entry not
 /// looked at.
-fn take(state: &State, kind: &Kind, page: &Page, options: &ListOptions, taken: &mut usize, each: Each<'_>) -> Outcome<Option<usize>> {
+fn take(storage: &Storage, kind: &Kind, page: &Page, options: &ListOptions, taken: &mut usize, each: Each<'_>) -> Outcome<Option<usize>> {
     for (index, entry) in page.entries.iter().enumerate() {
-        let Some(found) = Found::selected(state, kind, entry, options)? else { continue };
+        let Some(found) = Found::selected(storage, kind, entry, options)? else { continue };
         each(found)?;
         *taken += 1;
         if *taken == options.limit {

@@ -2,7 +2,7 @@
 
 use jiff::ToSpan;
 
-use super::{access_wire::served, *};
+use super::{connections::served, *};
 
 const RBAC: &str = "/apis/rbac.authorization.k8s.io/v1";
 

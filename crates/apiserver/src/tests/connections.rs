@@ -11,8 +11,8 @@ use tokio_rustls::{TlsConnector, client::TlsStream};
 
 use super::*;
 use crate::{
-    body::MAX_BODY_BYTES,
-    serve::{MAX_CONNECTIONS, MAX_HEADER_BYTES, serve},
+    codec::body::MAX_BODY_BYTES,
+    transport::listener::{MAX_CONNECTIONS, MAX_HEADER_BYTES, serve},
 };
 
 pub(super) struct Served {
@@ -31,7 +31,7 @@ async fn served_to(most_connections: usize) -> Served {
     let address = listener.local_addr().unwrap();
     let (stop, shutdown) = watch::channel(false);
     let (api, tls) = (server.api.clone(), server.pki.server_config(&[]).unwrap());
-    tokio::spawn(serve(api.state, listener, tls, shutdown, most_connections));
+    tokio::spawn(serve(api.pipeline, listener, tls, shutdown, most_connections));
     Served { server, address, _stop: stop }
 }
 
@@ -111,7 +111,7 @@ async fn who_asks_again_at_once_is_refused_no_sooner_than_it_was_told() {
     let mut answers = String::new();
     client.read_to_string(&mut answers).await.unwrap();
     assert_eq!(answers.matches("HTTP/1.1 429").count(), 2, "{answers}");
-    assert!(begun.elapsed().as_secs() >= crate::fairness::FULL_RETRY_SECONDS.into());
+    assert!(begun.elapsed().as_secs() >= crate::error::FULL_RETRY_SECONDS.into());
 }
 
 /// A client that is refused before its body arrived hears why, may send the body all the same, and keeps its connection.
@@ -250,7 +250,7 @@ async fn a_request_does_not_wait_for_a_flood_of_those_that_never_wait() {
     let mut flood: FuturesUnordered<_> = (0..FLOOD).map(|number| clients[number / 200].send_request(get(CONFIGMAPS))).collect();
     flood.next().await.unwrap().unwrap();
     other.send_request(get("/version")).await.unwrap();
-    let metrics = served.server.api.state.metrics.text(None);
+    let metrics = served.server.api.pipeline.metrics.text(None);
     let lists = metrics.lines().find(|line| line.starts_with("apiserver_request_total{verb=\"LIST\"")).unwrap();
     assert!(lists.rsplit(' ').next().unwrap().parse::<usize>().unwrap() < FLOOD, "{lists}");
 }

@@ -7,7 +7,7 @@ use k8s_openapi::api::{
 };
 
 use super::*;
-use crate::keys::MAX_OBJECT_BYTES;
+use crate::storage::keys::MAX_OBJECT_BYTES;
 
 const JSON_PATCH: [(&str, &str); 1] = [("content-type", "application/json-patch+json")];
 const APPLY: [(&str, &str); 1] = [("content-type", "application/apply-patch+yaml")];

@@ -4,14 +4,13 @@ use bytes::Bytes;
 use piecework_store::{Expect, Op, Transaction};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use super::{access_wire::served, starting::started_again, *};
+use super::{bootstrap::started_again, connections::served, *};
 use crate::{
-    chunks::CHUNK_BYTES,
-    connections::Connection,
-    decoded::DECODED_OBJECT_BYTES,
-    request::handle,
-    state::{Origin, Stop},
-    unsent::UNSENT_BYTES,
+    codec::chunks::CHUNK_BYTES,
+    flow_control::response_budget::UNSENT_BYTES,
+    request::{Origin, connection::Connection, shutdown::Stop},
+    storage::cache::DECODED_OBJECT_BYTES,
+    transport::pipeline::handle,
 };
 
 fn of_size(name: &str, bytes: usize) -> Value {
@@ -78,7 +77,7 @@ async fn who_does_not_read_makes_room_for_who_does() {
         assert_eq!(served.server.post(CONFIGMAPS, &of_size(&format!("m-{number}"), 1_000_000)).await.code, 201);
     }
     let chunks = std::iter::repeat_n(Bytes::from(vec![0; CHUNK_BYTES]), UNSENT_BYTES / CHUNK_BYTES).collect();
-    let _somebody_elses = served.server.api.state.fairness.unsent_lists.hold(0, chunks, Connection::default());
+    let _somebody_elses = served.server.api.pipeline.flow_control.fairness.unsent_lists.hold(0, chunks, Connection::default());
     let begin = async |query: &str| {
         let mut connection = served.connect().await;
         let head = format!("GET {CONFIGMAPS}{query} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n");
@@ -103,7 +102,7 @@ async fn a_watch_that_was_left_behind_goes_on_while_there_is_history() {
     let request = request("GET", &format!("{CONFIGMAPS}?watch=true"), &[], Body::empty());
     let caller = Some(Arc::new(Identity::new("admin", &["system:masters"])));
     let origin = Origin { caller, stop: Some(Stop(stopping)), ..Origin::default() };
-    let body = handle(server.api.state.clone(), origin, request).await.into_body().into_data_stream();
+    let body = handle(server.api.pipeline.clone(), origin, request).await.into_body().into_data_stream();
     let mut events = Events { framed: false, body, buffer: Vec::new() };
     let create = async |names: std::ops::Range<u32>| {
         for name in names {

@@ -2,30 +2,30 @@
 
 #![allow(clippy::unwrap_used)]
 
-mod access;
-mod access_table;
-mod access_wire;
 mod admission;
-mod applying;
+mod authorization;
+mod authorization_matrix;
+mod bootstrap;
 mod certificates;
+mod client_compatibility;
+mod connections;
 mod delete;
 mod discovery;
 mod errors;
-mod habits;
-mod hostile;
-mod listing;
-mod long_answers;
+mod hostile_input;
+mod large_responses;
+mod list;
 mod objects;
 mod pods;
 mod policy;
 mod protobuf;
+mod raw_deletion;
 mod resource_matrix;
+mod server_side_apply;
 mod services;
-mod starting;
 mod tls;
-mod undecoded;
+mod watch;
 mod watch_load;
-mod watching;
 
 use std::sync::{Arc, Mutex};
 

@@ -74,7 +74,7 @@ async fn logs_come_from_the_node_agent() {
         let (stream, _) = listener.accept().await.unwrap();
         let stream = tokio_rustls::TlsAcceptor::from(Arc::new(tls)).accept(stream).await.unwrap();
         let shown = stream.get_ref().1.peer_certificates().unwrap()[0].clone();
-        let who = crate::authentication::from_certificate(&shown).unwrap().user;
+        let who = crate::authn::from_certificate(&shown).unwrap().user;
         let service = hyper::service::service_fn(move |request: Request<hyper::body::Incoming>| {
             let text = format!("{who} asked for {}\n", request.uri());
             async move { Ok::<_, std::convert::Infallible>(http::Response::new(Body::from(text))) }

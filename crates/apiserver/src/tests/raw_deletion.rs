@@ -19,8 +19,8 @@ async fn deleted(collection: &str, object: &Value, patch: Option<&Value>, option
     }
     server.get(&path).await.expect(200);
     if is_old {
-        server.api.state.decoded.age();
-        server.api.state.decoded.age();
+        server.api.storage.decoded.age();
+        server.api.storage.decoded.age();
     }
     let answer = server.send("DELETE", &path, &[("accept", accept)], options.to_string()).await;
     let mut seen = vec![json!(answer.code), json!(answer.warnings().join(";")), json!(answer.headers["content-type"].to_str().unwrap())];
@@ -80,8 +80,8 @@ async fn an_old_object_gives_its_room_in_a_quota_back() {
     server.post("/api/v1/namespaces/default/resourcequotas", &quota).await.expect(201);
     server.post(PODS, &pod("p")).await.expect(201);
     server.post(PODS, &pod("q")).await.expect(403);
-    server.api.state.decoded.age();
-    server.api.state.decoded.age();
+    server.api.storage.decoded.age();
+    server.api.storage.decoded.age();
     server.delete(&format!("{PODS}/p"), None).await.expect(200);
     server.post(PODS, &pod("q")).await.expect(201);
 }

@@ -60,7 +60,7 @@ async fn who_hears_of_a_deletion_later_is_told_its_time() {
     for (name, is_decoded) in [("new", true), ("old", false)] {
         let created = version_of(&server.post(PODS, &pod(name)).await.expect(201));
         if !is_decoded {
-            (0..2).for_each(|_| server.api.state.decoded.age());
+            (0..2).for_each(|_| server.api.storage.decoded.age());
         }
         let answer = server.delete(&format!("{PODS}/{name}"), None).await.expect(200);
         *server.now.lock().unwrap() += jiff::SignedDuration::from_secs(5);

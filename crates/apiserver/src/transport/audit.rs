@@ -21,7 +21,11 @@ use jiff::Timestamp;
 use piecework_json::{Value, json};
 use tokio::sync::mpsc;
 
-use crate::{authentication::Identity, path::Target, start_error::StartError, verb::Verb};
+use crate::{
+    error::StartError,
+    identity::Identity,
+    request::{path::Target, verb::Verb},
+};
 
 /// Events that wait for the disk.
 pub const AUDIT_QUEUE: usize = 10_000;

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use piecework_api::{duration, status::Status};
 
-use crate::{failure::Outcome, query::Query};
+use crate::{error::Outcome, request::query::Query};
 
 /// Longest time until the response of a request that isn't a watch or a followed log.
 pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);

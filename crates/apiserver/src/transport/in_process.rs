@@ -12,23 +12,20 @@ use http::{Request, Response};
 use tokio_util::task::AbortOnDropHandle;
 use tower::Service;
 
-use crate::{
-    authentication::Identity,
-    request,
-    state::{Origin, State},
-};
+use super::pipeline::{self, Pipeline};
+use crate::{identity::Identity, request::Origin};
 
 /// Cheap to clone: pass it to `kube::Client::new(service, "default")`.
 #[derive(Clone)]
 pub struct InProcess {
-    pub(crate) state: Arc<State>,
+    pub(crate) pipeline: Arc<Pipeline>,
     /// Nobody vouches for the caller where there is none.
     pub(crate) caller: Option<Arc<Identity>>,
 }
 
 impl InProcess {
     pub(crate) fn handle(&self, request: Request<Body>) -> impl Future<Output = Response<Body>> + Send + 'static + use<> {
-        request::handle(self.state.clone(), Origin { caller: self.caller.clone(), ..Origin::default() }, request)
+        pipeline::handle(self.pipeline.clone(), Origin { caller: self.caller.clone(), ..Origin::default() }, request)
     }
 }
 

@@ -26,14 +26,18 @@ use tokio::{
 };
 use tokio_rustls::TlsAcceptor;
 
+use super::pipeline::{self, Pipeline};
 use crate::{
-    authentication::{self, Identity},
-    connections::{Connection, Connections},
-    intake::Intake,
+    authn,
+    codec::response,
+    flow_control::{intake::Intake, rejection_pacing::Refusals},
+    identity::Identity,
     keepalive,
-    refusal_pacing::Refusals,
-    request, respond,
-    state::{Origin, State, Stop},
+    request::{
+        Origin,
+        connection::{Connection, Connections},
+        shutdown::Stop,
+    },
 };
 
 /// How long a TLS handshake may take to begin, and then from its turn on.
@@ -58,7 +62,7 @@ pub const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(50);
 pub const SHUTDOWN_GRACE: Duration = Duration::from_secs(10);
 
 pub(crate) async fn serve(
-    state: Arc<State>,
+    pipeline: Arc<Pipeline>,
     listener: TcpListener,
     mut tls: rustls::ServerConfig,
     mut shutdown: watch::Receiver<bool>,
@@ -81,7 +85,7 @@ pub(crate) async fn serve(
             accepted = listener.accept(), if tasks.len() < most_connections + leaving => match accepted {
                 Ok((stream, peer)) => {
                     let (number, own) = connections.add(peer.ip(), most_connections);
-                    let served = connection(state.clone(), (acceptor.clone(), intake.clone()), (stream, peer, own), stopping.clone());
+                    let served = connection(pipeline.clone(), (acceptor.clone(), intake.clone()), (stream, peer, own), stopping.clone());
                     tasks.spawn(served.map(move |()| number));
                 }
                 Err(error) => {
@@ -101,7 +105,7 @@ pub(crate) async fn serve(
 }
 
 async fn connection(
-    state: Arc<State>,
+    pipeline: Arc<Pipeline>,
     (acceptor, intake): (TlsAcceptor, Intake),
     (stream, peer, own): (TcpStream, SocketAddr, Connection),
     mut stopping: watch::Receiver<bool>,
@@ -132,11 +136,10 @@ async fn connection(
     // back until then, as kube-rs does, would send their first request as late.
     let _ = socket2::SockRef::from(stream.get_ref().0).set_tcp_quickack(true);
     let certificate = stream.get_ref().1.peer_certificates().and_then(|chain| chain.first());
-    let caller =
-        certificate.and_then(|certificate| authentication::from_certificate(certificate)).map(|identity| Arc::new(identity.known()));
-    let certificate_end = certificate.and_then(|certificate| authentication::end_of_certificate(certificate));
+    let caller = certificate.and_then(|certificate| authn::from_certificate(certificate)).map(|identity| Arc::new(identity.known()));
+    let certificate_end = certificate.and_then(|certificate| authn::end_of_certificate(certificate));
     let requests = Arc::new(Requests {
-        state,
+        pipeline,
         intake,
         caller,
         certificate_end,
@@ -187,7 +190,7 @@ enum Ending {
 
 /// What the requests of one connection share.
 struct Requests {
-    state: Arc<State>,
+    pipeline: Arc<Pipeline>,
     intake: Intake,
     /// Whom the certificate names.
     caller: Option<Arc<Identity>>,
@@ -201,17 +204,17 @@ struct Requests {
 
 impl Requests {
     async fn answer(self: Arc<Self>, request: Request<Incoming>) -> Result<Response<Body>, Infallible> {
-        let Requests { state, intake, caller, certificate_end, peer, connection, stop, refusals } = &*self;
+        let Requests { pipeline, intake, caller, certificate_end, peer, connection, stop, refusals } = &*self;
         let came = Instant::now();
-        if certificate_end.is_some_and(|end| state.now().as_second() > end) {
+        if certificate_end.is_some_and(|end| pipeline.now().as_second() > end) {
             // Who has a new one shows it with the next connection.
             connection.displace();
-            return Ok(respond::failure(&Status::unauthorized().into(), request.headers()));
+            return Ok(response::failure(&Status::unauthorized().into(), request.headers()));
         }
         let request = request.map(Body::new);
         intake.request(caller.as_deref(), *peer, request.headers(), connection).await;
         let origin = Origin { caller: caller.clone(), peer: Some(*peer), connection: Some(connection.clone()), stop: Some(stop.clone()) };
-        let response = request::handle(Arc::clone(state), origin, request).await;
+        let response = pipeline::handle(Arc::clone(pipeline), origin, request).await;
         if let Some(turn) = refusals.turn(&response, came) {
             // Or sooner, when the server ends.
             let _ = tokio::time::timeout_at(turn, turned_true(&mut stop.0.clone())).await;

@@ -11,22 +11,19 @@ use piecework_json::{Map, Value, json};
 use piecework_store::{Change, Entry, Revision, Store};
 
 use crate::{
-    decoded::Decoded,
-    failure::{Failure, Outcome},
-    found::Found,
-    list_options::ListOptions,
-    negotiation::{Encoding, Representation},
-    object_text,
-    render::{self, Include},
-    state::State,
-    undecoded,
+    codec::{
+        negotiation::{Encoding, Representation},
+        render::{self, Include},
+    },
+    error::{Failure, Outcome},
+    storage::{Storage, cache::Decoded, list_item::Found, list_options::ListOptions, object_json, raw_deletion},
 };
 
 /// Marks the bookmark after the initial events of a watch-list.
 const INITIAL_EVENTS_END: &str = "k8s.io/initial-events-end";
 
 pub(crate) struct EventWriter {
-    state: Arc<State>,
+    storage: Arc<Storage>,
     kind: &'static Kind,
     representation: Representation,
     encoding: Encoding,
@@ -38,17 +35,17 @@ pub(crate) struct EventWriter {
 
 impl EventWriter {
     pub(crate) fn new(
-        state: Arc<State>,
+        storage: Arc<Storage>,
         kind: &'static Kind,
         (representation, encoding): (Representation, Encoding),
         include: Include,
         options: ListOptions,
     ) -> Self {
-        EventWriter { state, kind, representation, encoding, include, options, columns_sent: false }
+        EventWriter { storage, kind, representation, encoding, include, options, columns_sent: false }
     }
 
     pub(crate) fn store(&self) -> &dyn Store {
-        &*self.state.store
+        &*self.storage.store
     }
 
     /// An object that existed when the watch began.
@@ -75,9 +72,9 @@ impl EventWriter {
     fn written(&mut self, change: &Change) -> Outcome<Bytes> {
         // Who wants everything needs no decoded object. Large ones are not kept so, nor are those of the past or of another server.
         let entry = change.entry.as_ref().filter(|_| self.shows_json_objects() && self.options.selects_all());
-        if let Some(found) = entry.and_then(|entry| Found::as_stored(&self.state, self.kind, entry)) {
+        if let Some(found) = entry.and_then(|entry| Found::as_stored(&self.storage, self.kind, entry)) {
             let event = if change.previous.is_some() { "MODIFIED" } else { "ADDED" };
-            if let Some(decoded) = self.state.decoded.known(self.kind, found.entry) {
+            if let Some(decoded) = self.storage.decoded.known(self.kind, found.entry) {
                 return Ok(decoded.line(event));
             }
             let mut line = Vec::new();
@@ -102,14 +99,14 @@ impl EventWriter {
         if !self.options.prefilter.may_match(&previous.key, &previous.value) {
             return Some(Bytes::new());
         }
-        if !undecoded::is_undecoded(&self.state, self.kind, previous) {
+        if !raw_deletion::is_undecoded(&self.storage, self.kind, previous) {
             return None;
         }
         if !self.options.selects_all() && !self.options.matches_text(self.kind, &previous.value)? {
             return Some(Bytes::new());
         }
-        let object = undecoded::last_state(self.kind, previous, change.revision, self.state.removed_at(change.revision))?;
-        Some(object_text::event("DELETED", &object).into())
+        let object = raw_deletion::last_state(self.kind, previous, change.revision, self.storage.removed_at(change.revision))?;
+        Some(object_json::event("DELETED", &object).into())
     }
 
     fn event(&self, change: &Change) -> Outcome<Option<(&'static str, Arc<Decoded>)>> {
@@ -121,7 +118,7 @@ impl EventWriter {
             (Some(decoded), true, _) => Some(("MODIFIED", decoded)),
             (Some(decoded), false, _) => Some(("ADDED", decoded)),
             (None, true, Some(entry)) => {
-                Some(("DELETED", self.state.decoded.last(self.kind, entry, change, self.state.removed_at(change.revision))?))
+                Some(("DELETED", self.storage.decoded.last(self.kind, entry, change, self.storage.removed_at(change.revision))?))
             }
             _ => None,
         })
@@ -130,7 +127,7 @@ impl EventWriter {
     /// The object, if there is one and it concerns this watcher.
     fn selected(&self, entry: Option<&Entry>) -> Outcome<Option<Arc<Decoded>>> {
         let Some(entry) = entry.filter(|entry| self.options.prefilter.may_match(&entry.key, &entry.value)) else { return Ok(None) };
-        let decoded = self.state.decoded.get(self.kind, entry)?;
+        let decoded = self.storage.decoded.get(self.kind, entry)?;
         Ok(Some(decoded).filter(|decoded| self.options.selects_all() || self.options.matches(self.kind, &decoded.object)))
     }
 
@@ -160,7 +157,7 @@ impl EventWriter {
                     metadata.insert("annotations", annotations.clone());
                 }
                 let columns = !std::mem::replace(&mut self.columns_sent, true);
-                render::table_of(&self.state, self.kind, object, metadata, version, self.include, columns)
+                render::table_of(&self.storage.clock, self.kind, object, metadata, version, self.include, columns)
             }
         };
         self.encode(event, &shown)
@@ -171,11 +168,11 @@ impl EventWriter {
             // Tables are never written so, and all else that is sent has a message.
             return protobuf::watch_event(event, &protobuf::encode(object).unwrap_or_default());
         }
-        object_text::event(event, &object_text::line(object))
+        object_json::event(event, &object_json::line(object))
     }
 }
 
-/// As `object_text::event`.
+/// As `object_json::event`.
 fn write_line(event: &str, found: Found<'_>, out: &mut Vec<u8>) -> Outcome<()> {
     [r#"{"type":""#, event, r#"","object":"#].iter().for_each(|part| out.extend_from_slice(part.as_bytes()));
     found.write_json(out)?;

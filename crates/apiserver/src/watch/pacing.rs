@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep_until};
 
-use crate::long_running::Open;
+use crate::flow_control::long_running::Open;
 
 /// How often all watches over sockets together are written to in a second, when events come faster than that. Those of who has few come on
 /// top, up to as much again.
@@ -47,7 +47,7 @@ mod tests {
     use std::sync::Arc;
 
     use super::*;
-    use crate::long_running::{LongRunning, OPEN_WATCHES};
+    use crate::flow_control::long_running::{LongRunning, OPEN_WATCHES};
 
     /// From the first write to the third.
     async fn waits(watch: &mut PacedWatch) -> Duration {

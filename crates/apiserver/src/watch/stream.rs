@@ -1,136 +1,41 @@
-//! Watches (spec/api.md 6.4).
+//! One running watch (spec/api.md 6.4).
 //!
-//! In: checked options, the store's changes. Out: newline-delimited events, frames of protobuf, or messages of a WebSocket, as they happen.
-//! Never: an event twice or out of order; an open stream after its timeout or the server's shutdown.
+//! Events are sent once and in order. The stream ends at its timeout or at server shutdown.
 
 use std::{collections::VecDeque, pin::Pin, time::Duration};
 
-use axum::body::Body;
 use bytes::Bytes;
-use futures::{StreamExt, stream};
-use http::{HeaderValue, Response, header};
 use piecework_api::status::Status;
 use piecework_fairness::Seats;
 use piecework_store::{Batch, Change, Error as StoreError, Revision, Watch};
-use piecework_streaming::{negotiation::messages, send_lines};
 use tokio::time::{Interval, MissedTickBehavior, Sleep};
 
+use super::{events::EventWriter, pacing::PacedWatch};
 use crate::{
-    aside::{self, LARGE_BYTES},
-    chunks::{CHUNK_BYTES, ChunkWriter, in_turn},
-    failure::{self, Outcome},
-    fairness::{Flow, SEAT_PATIENCE},
-    keys, list,
-    list_options::{self, ListOptions, Purpose, VersionMatch},
-    messages,
-    negotiation::{self, Encoding, Shape},
-    path::ResourcePath,
-    render,
-    state::{Exchange, Stop, stopped},
-    streams,
-    watch_events::EventWriter,
-    watch_pacing::PacedWatch,
+    codec::chunks::CHUNK_BYTES,
+    error::{self, Outcome},
+    flow_control::seats::{Flow, SEAT_PATIENCE},
+    offload::{self, LARGE_BYTES},
+    request::shutdown::{Stop, stopped},
 };
 
-/// Shortest and longest life of a watch without `timeoutSeconds`, in seconds; spread so that clients do not come back all at once.
-pub const DEFAULT_WATCH_SECONDS: (u64, u64) = (1800, 3600);
-/// Longest `timeoutSeconds` that is honoured, in seconds.
-pub const MAX_WATCH_SECONDS: u64 = 24 * 3600;
 /// How often a watch that asked for bookmarks gets one.
 pub const BOOKMARK_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Where a watch starts.
-struct Start {
-    /// Changes up to this revision are not sent.
-    after: Revision,
-    /// Events of what exists already.
-    initial: VecDeque<Bytes>,
-}
-
-pub(crate) async fn watch(exchange: &Exchange, path: &ResourcePath) -> Outcome<Response<Body>> {
-    let kind = path.kind;
-    let representation = negotiation::representation(&exchange.headers, Shape::Watch)?;
-    let include = render::include(representation, &exchange.query)?;
-    let mut options = list_options::read(&exchange.query, kind, Purpose::Watch)?;
-    if let Some(name) = &path.name {
-        options.fields.require_name(name);
-    }
-    let encoding = negotiation::encoding_of(&exchange.headers, representation.kind().unwrap_or(kind.kind));
-    let mut writer = EventWriter::new(exchange.state.clone(), kind, (representation, encoding), include, options.clone());
-    let prefix = keys::collection(kind, path.namespace.as_deref());
-    let member = exchange.open_watch()?.map(PacedWatch::new);
-    let start = start(exchange, path, &options, &mut writer).await?;
-    // A revision of the future is waited for in silence: watch from now, and send nothing up to that revision.
-    let current = exchange.state.store.revision().await?;
-    let (changes, pending) = match exchange.state.store.watch(&prefix, start.after.min(current)).await {
-        Ok(changes) => (Some(changes), start.initial),
-        Err(StoreError::Compacted { requested, oldest }) => (None, VecDeque::from([writer.error(&failure::too_old(requested, oldest))])),
-        Err(error) => return Err(error.into()),
-    };
-    let seconds =
-        options.timeout_seconds.unwrap_or_else(|| exchange.state.identifiers.between(DEFAULT_WATCH_SECONDS.0, DEFAULT_WATCH_SECONDS.1));
-    let mut bookmarks = tokio::time::interval(BOOKMARK_INTERVAL);
-    bookmarks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    bookmarks.reset();
-    let events = Events {
-        pending,
-        changes,
-        prefix,
-        left_behind: None,
-        writer,
-        seen: start.after,
-        past_until: current,
-        turns: exchange.turns_to_catch_up(),
-        deadline: Box::pin(tokio::time::sleep(Duration::from_secs(seconds.min(MAX_WATCH_SECONDS)))),
-        bookmarks: options.bookmarks.then_some(bookmarks),
-        member,
-        stop: exchange.stop.clone(),
-    };
-    let chunks = stream::unfold(events, |mut events| async move { Some((in_turn(events.next().await?).await, events)) });
-    match (messages(&exchange.headers), exchange.upgrade.clone()) {
-        (Err(refusal), _) => return Ok(streams::refused(refusal)),
-        (Ok(Some(head)), Some(upgrade)) if encoding != Encoding::Protobuf => {
-            // Its socket no longer counts among the connections.
-            let stream = exchange.open_stream()?;
-            let chunks = chunks.inspect(move |_| {
-                let _kept = &stream;
-            });
-            return Ok(messages::switch(exchange, head, upgrade, |socket| send_lines(socket, chunks)));
-        }
-        // Where a connection cannot be upgraded, plain HTTP is what is left.
-        _ => {}
-    }
-    let mut response = Response::new(Body::from_stream(chunks.map(Ok::<Bytes, std::convert::Infallible>)));
-    let content_type = match encoding {
-        Encoding::Protobuf => "application/vnd.kubernetes.protobuf;stream=watch",
-        Encoding::Json | Encoding::Yaml => "application/json",
-    };
-    response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(content_type));
-    Ok(response)
-}
-
-async fn start(exchange: &Exchange, path: &ResourcePath, options: &ListOptions, writer: &mut EventWriter) -> Outcome<Start> {
-    let wanted = options.revision.unwrap_or(0);
-    let replay = match options.send_initial_events {
-        Some(true) => true,
-        Some(false) => false,
-        None => wanted == 0,
-    };
-    if !replay {
-        let after = if wanted == 0 { exchange.state.store.revision().await? } else { wanted };
-        return Ok(Start { after, initial: VecDeque::new() });
-    }
-    let unpaged = ListOptions { limit: 0, version_match: Some(VersionMatch::NotOlderThan), ..options.clone() };
-    let mut initial = ChunkWriter::default();
-    let listed = list::visit_in_turn(exchange, path, &unpaged, &mut |found| initial.write(|out| writer.added(found, out))).await?;
-    if options.send_initial_events == Some(true) && options.bookmarks {
-        initial.write(|out| out.extend(writer.bookmark(listed.revision, true)));
-    }
-    Ok(Start { after: listed.revision, initial: exchange.unsent(initial.finish()).collect() })
+/// The lifetime and flow control of one watch.
+pub(crate) struct StreamOptions {
+    pub(crate) timeout: Duration,
+    /// Send a bookmark every [`BOOKMARK_INTERVAL`].
+    pub(crate) bookmarks: bool,
+    /// The queue for replaying history. `None` for in-process clients.
+    pub(crate) catch_up_queue: Option<(Seats, Flow)>,
+    /// `None` for in-process clients.
+    pub(crate) pacing: Option<PacedWatch>,
+    pub(crate) stop: Option<Stop>,
 }
 
 /// One running watch.
-struct Events {
+pub(crate) struct Events {
     pending: VecDeque<Bytes>,
     /// None once the stream is over.
     changes: Option<Watch>,
@@ -152,8 +57,43 @@ struct Events {
 }
 
 impl Events {
+    /// Starts a stream of the `initial` events, followed by the changes under `prefix` that are
+    /// newer than `after`. If that revision is compacted, the only event is a 410 error.
+    pub(crate) async fn subscribe(
+        writer: EventWriter,
+        prefix: String,
+        after: Revision,
+        initial: VecDeque<Bytes>,
+        options: StreamOptions,
+    ) -> Outcome<Self> {
+        // For a future revision, watch from now and skip the changes up to it.
+        let current = writer.store().revision().await?;
+        let (changes, pending) = match writer.store().watch(&prefix, after.min(current)).await {
+            Ok(changes) => (Some(changes), initial),
+            Err(StoreError::Compacted { requested, oldest }) => (None, VecDeque::from([writer.error(&error::too_old(requested, oldest))])),
+            Err(error) => return Err(error.into()),
+        };
+        let mut bookmarks = tokio::time::interval(BOOKMARK_INTERVAL);
+        bookmarks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        bookmarks.reset();
+        Ok(Events {
+            pending,
+            changes,
+            prefix,
+            left_behind: None,
+            writer,
+            seen: after,
+            past_until: current,
+            turns: options.catch_up_queue,
+            deadline: Box::pin(tokio::time::sleep(options.timeout)),
+            bookmarks: options.bookmarks.then_some(bookmarks),
+            member: options.pacing,
+            stop: options.stop,
+        })
+    }
+
     /// The next chunk; None ends the response cleanly.
-    async fn next(&mut self) -> Option<Bytes> {
+    pub(crate) async fn next(&mut self) -> Option<Bytes> {
         loop {
             if let Some(chunk) = self.pending.pop_front() {
                 return Some(chunk);
@@ -224,7 +164,7 @@ impl Events {
         let bytes = past.filter_map(|change| change.entry.as_ref().or(change.previous.as_ref())).map(|entry| entry.value.len()).sum();
         // Rather without one than never: a seat that is handed to a watch which its connection does not poll stays taken.
         let _seat = if bytes >= LARGE_BYTES { tokio::time::timeout(SEAT_PATIENCE, seats.take(flow)).await.ok() } else { None };
-        aside::compute(bytes, || self.take_all(batch));
+        offload::compute(bytes, || self.take_all(batch));
     }
 
     /// A batch, and on a socket what else has come by now: few large chunks cost less than many small ones. Who reads in this process gets
@@ -256,7 +196,7 @@ impl Events {
     fn take(&mut self, batch: Batch) -> Vec<Bytes> {
         let status = match batch {
             Ok(changes) => return self.lines(&changes),
-            Err(StoreError::Compacted { requested, oldest }) => failure::too_old(requested, oldest),
+            Err(StoreError::Compacted { requested, oldest }) => error::too_old(requested, oldest),
             Err(other) => Status::internal(other.to_string()),
         };
         // An informer of this process that is so far behind does better to list. History itself has the last word.
@@ -317,10 +257,14 @@ mod tests {
     use piecework_store::{EmbeddedOptions, EmbeddedStore, Expect, Op, Store, Transaction};
 
     use super::*;
-    use crate::{negotiation::Representation, render::Include, state::State};
+    use crate::codec::{negotiation::Representation, render::Include};
+    use crate::{
+        codec::negotiation::Encoding,
+        storage::{Storage, keys, list_options::ListOptions},
+    };
 
     /// A watch of ConfigMaps that has seen revision 1.
-    fn events(state: &Arc<State>, changes: Watch) -> Events {
+    fn events(storage: &Arc<Storage>, changes: Watch) -> Events {
         let kind = kinds::by_kind("v1", "ConfigMap").unwrap();
         let shape = (Representation::Object, Encoding::Json);
         Events {
@@ -328,7 +272,7 @@ mod tests {
             changes: Some(changes),
             prefix: keys::collection(kind, None),
             left_behind: None,
-            writer: EventWriter::new(state.clone(), kind, shape, Include::Metadata, ListOptions::default()),
+            writer: EventWriter::new(storage.clone(), kind, shape, Include::Metadata, ListOptions::default()),
             seen: 1,
             past_until: 1,
             turns: None,
@@ -348,7 +292,7 @@ mod tests {
         let server = crate::tests::server().await;
         let (sender, changes) = tokio::sync::mpsc::channel(1);
         sender.send(Err(StoreError::Compacted { requested: 1, oldest: 9 })).await.unwrap();
-        let mut events = events(&server.api.state, changes.into());
+        let mut events = events(&server.api.storage, changes.into());
         events.bookmark().await;
         let told = told(&mut events).await.unwrap();
         assert!(told.contains(r#""code":410"#), "{told}");
@@ -358,7 +302,7 @@ mod tests {
     #[tokio::test]
     async fn who_reads_long_after_the_end_gets_nothing() {
         let server = crate::tests::server().await;
-        let mut events = events(&server.api.state, server.api.state.store.watch("/core/configmaps/", 1).await.unwrap());
+        let mut events = events(&server.api.storage, server.api.storage.store.watch("/core/configmaps/", 1).await.unwrap());
         tokio::time::pause();
         tokio::time::advance(3 * BOOKMARK_INTERVAL).await;
         tokio::time::resume();
@@ -377,7 +321,7 @@ mod tests {
             let put = Op::Put { key: "/core/configmaps/n/m".into(), expect: Expect::Anything, value };
             store.commit(Transaction { ops: vec![put], relaxed: false }).await.unwrap();
         }
-        let mut events = events(&server.api.state, store.watch("/core/configmaps/", 1).await.unwrap());
+        let mut events = events(&server.api.storage, store.watch("/core/configmaps/", 1).await.unwrap());
         assert!(!events.changes.as_ref().unwrap().is_live());
         events.bookmark().await;
         assert_eq!(events.pending.len(), 1, "nothing but the bookmark");

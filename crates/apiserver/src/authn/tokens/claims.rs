@@ -21,24 +21,24 @@ pub(super) struct Claims {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Kubernetes {
-    pub(super) namespace: String,
+pub(crate) struct Kubernetes {
+    pub(crate) namespace: String,
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(super) node: Option<Object>,
+    pub(crate) node: Option<Object>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(super) pod: Option<Object>,
+    pub(crate) pod: Option<Object>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(super) secret: Option<Object>,
-    pub(super) serviceaccount: Object,
+    pub(crate) secret: Option<Object>,
+    pub(crate) serviceaccount: Object,
 }
 
 /// One object, this very one and no other of its name.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Object {
-    pub(super) name: String,
+pub(crate) struct Object {
+    pub(crate) name: String,
     /// "" for the Node of a Pod that has no object.
     #[serde(default, skip_serializing_if = "String::is_empty")]
-    pub(super) uid: String,
+    pub(crate) uid: String,
 }
 
 /// By how many seconds the clocks of those who issue tokens and those who read them may differ (upstream's value).
@@ -75,7 +75,7 @@ fn quoted(texts: &[String]) -> String {
 #[allow(clippy::unwrap_used)]
 mod tests {
     use super::*;
-    use crate::tokens::ISSUER;
+    use crate::authn::tokens::ISSUER;
 
     #[test]
     fn table_of_judgements() {

@@ -59,8 +59,8 @@ fn parts(token: &str) -> Option<(Header, Claims, &str, Vec<u8>)> {
 mod tests {
     use super::*;
     use crate::{
+        authn::tokens::claims::{Kubernetes, Object},
         pki::Pki,
-        tokens::claims::{Kubernetes, Object},
     };
 
     #[test]

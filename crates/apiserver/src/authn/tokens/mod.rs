@@ -3,15 +3,13 @@
 //! In: requests for tokens, tokens that callers show. Out: tokens, identities, the documents with which others verify them. Never: a token
 //! without an end, a token accepted whose account or bound object is gone.
 
-mod bound;
-mod claims;
+pub(crate) mod claims;
+pub(crate) mod issue;
 mod jwt;
-mod openid;
-mod request;
+mod verify;
 
-pub(crate) use bound::authenticate;
-pub(crate) use openid::{configuration, keys};
-pub(crate) use request::{create, of_secret};
+pub(crate) use issue::of_secret;
+pub(crate) use verify::authenticate;
 
 /// Who issues the tokens, and the audience of a token that names none: upstream's default inside a cluster.
 pub(crate) const ISSUER: &str = "https://kubernetes.default.svc.cluster.local";

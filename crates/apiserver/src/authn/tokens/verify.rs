@@ -13,7 +13,7 @@ use super::{
     claims::{Claims, Object},
     groups, jwt, user_name,
 };
-use crate::{authentication::Identity, failure::Outcome, get, state::State};
+use crate::{authn::Authenticator, error::Outcome, identity::Identity, storage::lookup};
 
 /// How long after the beginning of an object's deletion tokens bound to it still count: Pods that end may still need theirs.
 pub const DELETION_LEEWAY: SignedDuration = SignedDuration::from_secs(60);
@@ -22,12 +22,16 @@ pub const DELETION_LEEWAY: SignedDuration = SignedDuration::from_secs(60);
 const INVALIDATED: &str = "service account token has been invalidated";
 
 /// Who the token is for, and which of `audiences` it is good for. The inner error says why it is not accepted.
-pub(crate) async fn authenticate(state: &State, token: &str, audiences: &[String]) -> Outcome<Result<(Identity, Vec<String>), String>> {
-    let claims = match jwt::decode(&state.token_key, token) {
+pub(crate) async fn authenticate(
+    authenticator: &Authenticator,
+    token: &str,
+    audiences: &[String],
+) -> Outcome<Result<(Identity, Vec<String>), String>> {
+    let claims = match jwt::decode(&authenticator.token_key, token) {
         Ok(claims) => claims,
         Err(why) => return Ok(Err(why.to_owned())),
     };
-    let audiences = match claims.accepted(state.now(), audiences) {
+    let audiences = match claims.accepted(authenticator.storage.now(), audiences) {
         Ok(audiences) => audiences,
         Err(why) => return Ok(Err(why)),
     };
@@ -41,7 +45,7 @@ pub(crate) async fn authenticate(state: &State, token: &str, audiences: &[String
     ];
     for (kind, object) in bound {
         let Some(object) = object else { continue };
-        if let Some(why) = wrong(state, kind, &private.namespace, object).await? {
+        if let Some(why) = wrong(authenticator, kind, &private.namespace, object).await? {
             return Ok(Err(why));
         }
     }
@@ -49,12 +53,12 @@ pub(crate) async fn authenticate(state: &State, token: &str, audiences: &[String
 }
 
 /// Why a token does not count any more that needs the object.
-async fn wrong(state: &State, kind: &str, namespace: &str, object: &Object) -> Outcome<Option<String>> {
+async fn wrong(authenticator: &Authenticator, kind: &str, namespace: &str, object: &Object) -> Outcome<Option<String>> {
     let account = kind == "ServiceAccount";
     let gone = || if account { format!("serviceaccounts {:?} not found", object.name) } else { INVALIDATED.to_owned() };
     let Some(resource) = kinds::by_kind("v1", kind) else { return Ok(Some(gone())) };
     let place = Some(namespace).filter(|_| resource.namespaced());
-    let Some(found) = get::find(state, resource, place, &object.name).await? else { return Ok(Some(gone())) };
+    let Some(found) = lookup::find(&authenticator.storage, resource, place, &object.name).await? else { return Ok(Some(gone())) };
     let uid = meta::uid(&found.object);
     Ok(if uid != object.uid {
         let (what, claim) = match kind.to_lowercase() {
@@ -62,7 +66,7 @@ async fn wrong(state: &State, kind: &str, namespace: &str, object: &Object) -> O
             kind => (kind.clone(), format!("service account {kind} ref claim")),
         };
         Some(format!("{what} UID ({uid}) does not match {claim} ({})", object.uid))
-    } else if !long_deleted(&found.object, state.now()) {
+    } else if !long_deleted(&found.object, authenticator.storage.now()) {
         None
     } else if account {
         Some(format!("service account {namespace}/{} has been deleted", object.name))

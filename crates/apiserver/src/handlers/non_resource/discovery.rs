@@ -13,8 +13,8 @@ use piecework_json::{Map, Value, json};
 use sha2::{Digest, Sha256};
 
 use crate::{
-    failure::{Failure, Outcome},
-    negotiation, respond,
+    codec::{negotiation, response},
+    error::{Failure, Outcome},
 };
 
 const AGGREGATED_V2: &str = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList";
@@ -78,7 +78,7 @@ impl Document {
     pub(crate) fn response(&self, headers: &HeaderMap) -> Response<Body> {
         let same = headers.get(header::IF_NONE_MATCH).is_some_and(|sent| sent == self.etag);
         let (code, body) = if same { (StatusCode::NOT_MODIFIED, Bytes::new()) } else { (StatusCode::OK, self.body.clone()) };
-        let mut response = respond::with_type(code, self.content_type, body);
+        let mut response = response::with_type(code, self.content_type, body);
         response.headers_mut().insert(header::ETAG, self.etag.clone());
         response.headers_mut().insert(header::VARY, HeaderValue::from_static("Accept"));
         response.headers_mut().insert(header::CACHE_CONTROL, HeaderValue::from_static("public"));
@@ -155,7 +155,7 @@ pub(crate) fn group(name: &str) -> Outcome<Response<Body>> {
     if !group_names().contains(&name) {
         return Err(Failure::PageNotFound);
     }
-    Ok(respond::json(StatusCode::OK, &group_value(name, true)))
+    Ok(response::json(StatusCode::OK, &group_value(name, true)))
 }
 
 /// The answer to a path that means nothing.
@@ -193,7 +193,7 @@ pub(crate) fn resources(group: &str, version: &str) -> Outcome<Response<Body>> {
     sort_by(&mut resources, "name");
     let list =
         json!({"kind": "APIResourceList", "apiVersion": "v1", "groupVersion": group_version(group, version), "resources": resources});
-    Ok(respond::json(StatusCode::OK, &list))
+    Ok(response::json(StatusCode::OK, &list))
 }
 
 /// Resources are told by name: `kubectl get all` shows them in this order.

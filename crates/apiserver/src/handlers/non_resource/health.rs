@@ -9,9 +9,9 @@ use http::{HeaderValue, Response, StatusCode, header};
 use piecework_store::Store;
 
 use crate::{
-    failure::{Failure, Outcome},
-    query::Query,
-    respond,
+    codec::response,
+    error::{Failure, Outcome},
+    request::query::Query,
 };
 
 /// Names of the checks, in the order they are printed.
@@ -31,9 +31,9 @@ pub(crate) async fn answer(endpoint: &str, only: Option<&str>, query: &Query, st
     if let Some(name) = only {
         let check = CHECKS.iter().find(|check| **check == name).ok_or(Failure::PageNotFound)?;
         return Ok(if passes(check, store).await {
-            respond::text(StatusCode::OK, "ok")
+            response::text(StatusCode::OK, "ok")
         } else {
-            respond::text(StatusCode::INTERNAL_SERVER_ERROR, "internal server error: reason withheld\n")
+            response::text(StatusCode::INTERNAL_SERVER_ERROR, "internal server error: reason withheld\n")
         });
     }
     let mut excluded: Vec<&str> = query.all("exclude").collect();
@@ -57,11 +57,11 @@ pub(crate) async fn answer(endpoint: &str, only: Option<&str>, query: &Query, st
         lines.push_str(&format!("warn: some health checks cannot be excluded: no matches for {}\n", names.join(",")));
     }
     if !healthy {
-        return Ok(respond::text(StatusCode::INTERNAL_SERVER_ERROR, &format!("{lines}{endpoint} check failed\n")));
+        return Ok(response::text(StatusCode::INTERNAL_SERVER_ERROR, &format!("{lines}{endpoint} check failed\n")));
     }
     let verbose = query.get("verbose").is_some();
     let body = if verbose { format!("{lines}{endpoint} check passed\n") } else { "ok".to_owned() };
-    let mut response = respond::text(StatusCode::OK, &body);
+    let mut response = response::text(StatusCode::OK, &body);
     response.headers_mut().insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
     Ok(response)
 }

@@ -10,12 +10,11 @@ use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Response, StatusCode, header};
 use piecework_api::{openapi, status::Status};
 
+use super::discovery::Document;
 use crate::{
-    discovery::Document,
-    failure::{Failure, Outcome},
-    negotiation,
-    query::Query,
-    respond,
+    codec::{negotiation, response},
+    error::{Failure, Outcome},
+    request::query::Query,
 };
 
 /// Clients ask for this, or for a spelling with `@` in place of the dot before `v1.0`; but kubectl 1.27 and 1.28 cannot parse a
@@ -55,7 +54,7 @@ pub(crate) fn v3(path: &str, headers: &HeaderMap, query: &Query) -> Outcome<Resp
         *response.status_mut() = StatusCode::NOT_MODIFIED;
         response
     } else {
-        respond::with_type(StatusCode::OK, "application/json", Bytes::from_static(document.as_bytes()))
+        response::with_type(StatusCode::OK, "application/json", Bytes::from_static(document.as_bytes()))
     };
     let current = query.get("hash") == Some(hash);
     let caching = if current { "public, immutable, max-age=31536000" } else { "no-cache, private" };

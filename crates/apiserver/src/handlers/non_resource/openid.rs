@@ -7,10 +7,10 @@ use bytes::Bytes;
 use http::{HeaderValue, Response, StatusCode, header};
 use piecework_json::{Value, json};
 
-use super::ISSUER;
 use crate::{
+    authn::tokens::ISSUER,
+    codec::response,
     pki::{TOKEN_ALGORITHM, TokenKey},
-    respond,
 };
 
 /// Seconds that clients may keep these documents: upstream's value.
@@ -36,7 +36,7 @@ pub(crate) fn keys(key: &TokenKey) -> Response<Body> {
 }
 
 fn document(content_type: &'static str, value: &Value) -> Response<Body> {
-    let mut response = respond::with_type(StatusCode::OK, content_type, Bytes::from(value.to_string()));
+    let mut response = response::with_type(StatusCode::OK, content_type, Bytes::from(value.to_string()));
     response.headers_mut().insert(header::CACHE_CONTROL, HeaderValue::from_static(MAX_AGE));
     response
 }

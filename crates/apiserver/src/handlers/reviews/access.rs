@@ -8,20 +8,20 @@ use piecework_api::status::{FieldError, Status};
 use piecework_json::{Value, json};
 
 use crate::{
-    access::{self, Attributes, ResourceAttributes},
-    authentication::Identity,
-    failure::{Failure, Outcome},
-    state::Exchange,
+    authz::{self, Attributes, ResourceAttributes},
+    error::{Failure, Outcome},
+    handlers::Exchange,
+    identity::Identity,
 };
 
-pub(super) async fn of_caller(exchange: &Exchange, review: &Value) -> Outcome<Value> {
+pub(super) async fn of_caller(exchange: &Exchange<'_>, review: &Value) -> Outcome<Value> {
     let mut errors = Vec::new();
     let asked = attributes(&review["spec"], &mut errors);
     nameless(review, "must be empty", &mut errors);
-    answer(exchange, &exchange.caller, asked, "SelfSubjectAccessReview", errors).await
+    answer(exchange, &exchange.request.caller, asked, "SelfSubjectAccessReview", errors).await
 }
 
-pub(super) async fn of_subject(exchange: &Exchange, kind: &str, namespace: Option<&str>, review: &Value) -> Outcome<Value> {
+pub(super) async fn of_subject(exchange: &Exchange<'_>, kind: &str, namespace: Option<&str>, review: &Value) -> Outcome<Value> {
     let spec = &review["spec"];
     let list = |value: &Value| value.as_array().into_iter().flatten().filter_map(Value::as_str).map(str::to_owned).collect::<Vec<_>>();
     let extra: BTreeMap<String, Vec<String>> =
@@ -63,14 +63,14 @@ fn nameless(review: &Value, why: &str, errors: &mut Vec<FieldError>) {
 }
 
 async fn answer(
-    exchange: &Exchange,
+    exchange: &Exchange<'_>,
     identity: &Identity,
     asked: Option<Attributes>,
     kind: &str,
     errors: Vec<FieldError>,
 ) -> Outcome<Value> {
     let Some(asked) = asked.filter(|_| errors.is_empty()) else { return Err(invalid(kind, errors)) };
-    Ok(match access::allowed(&exchange.state, identity, &asked).await? {
+    Ok(match authz::allowed(&exchange.state.authorizer, identity, &asked).await? {
         Some(reason) if reason.is_empty() => json!({"allowed": true}),
         Some(reason) => json!({"allowed": true, "reason": reason}),
         None => json!({"allowed": false}),

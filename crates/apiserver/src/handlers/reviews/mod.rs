@@ -3,8 +3,8 @@
 //! In: a review. Out: the same review with a status. Never: an answer other than what the rules would give the request itself.
 
 mod access;
-mod identity;
 mod rules;
+mod token;
 
 use axum::body::Body;
 use piecework_api::{
@@ -13,31 +13,49 @@ use piecework_api::{
 };
 use piecework_json::{Value, json};
 
-use crate::{binding, body, failure::Outcome, negotiation, respond::Answer, state::Exchange};
+use super::{Exchange, subresources::binding};
+use crate::{
+    codec::{body, negotiation, response::Answer},
+    error::{Failure, Outcome},
+    strategy::{CreateAction, KindStrategy},
+};
 
 /// POST of one of `kinds::create_only()`.
-pub(crate) async fn create(exchange: &Exchange, resource: &Kind, namespace: Option<&str>, content: Body) -> Outcome<Answer> {
-    negotiation::untransformed(&exchange.headers)?;
-    if resource.kind == "Binding" {
-        return binding::bind(exchange, namespace.unwrap_or_default(), None, content).await;
-    }
-    let bytes = exchange.read(content).await?;
-    let status = match resource.kind {
-        // The body says nothing: its only field is metadata.
-        "SelfSubjectReview" => return Ok(answer(resource, None, json!({"userInfo": exchange.caller.user_info()}))),
-        _ => {
-            let (value, _) = body::parse(&exchange.headers, &bytes)?;
-            let review = decode::by_definition(resource.definition, value, FieldValidation::Ignore)?;
-            let status = match resource.kind {
-                "TokenReview" => identity::token(exchange, &review).await?,
-                "SelfSubjectRulesReview" => rules::of(exchange, &review).await?,
-                "SelfSubjectAccessReview" => access::of_caller(exchange, &review).await?,
-                _ => access::of_subject(exchange, resource.kind, namespace, &review).await?,
-            };
-            (review["spec"].clone(), status)
+pub(crate) async fn create(exchange: &Exchange<'_>, resource: &Kind, namespace: Option<&str>, content: Body) -> Outcome<Answer> {
+    negotiation::untransformed(&exchange.request.headers)?;
+    let action = KindStrategy::for_kind(resource).create_action.ok_or(Failure::PageNotFound)?;
+    let review;
+    let status = match action {
+        CreateAction::Bind => return binding::bind(exchange, namespace.unwrap_or_default(), None, content).await,
+        CreateAction::ReviewSelf => {
+            // The body has only metadata, so it is not decoded.
+            exchange.throttle.read(content).await?;
+            return Ok(answer(resource, None, json!({"userInfo": exchange.request.caller.user_info()})));
+        }
+        CreateAction::ReviewToken => {
+            review = read_review(exchange, resource, content).await?;
+            token::token(exchange, &review).await?
+        }
+        CreateAction::ReviewOwnRules => {
+            review = read_review(exchange, resource, content).await?;
+            rules::of(exchange, &review).await?
+        }
+        CreateAction::ReviewOwnAccess => {
+            review = read_review(exchange, resource, content).await?;
+            access::of_caller(exchange, &review).await?
+        }
+        CreateAction::ReviewSubjectAccess => {
+            review = read_review(exchange, resource, content).await?;
+            access::of_subject(exchange, resource.kind, namespace, &review).await?
         }
     };
-    Ok(answer(resource, Some(status.0), status.1))
+    Ok(answer(resource, Some(review["spec"].clone()), status))
+}
+
+async fn read_review(exchange: &Exchange<'_>, resource: &Kind, content: Body) -> Outcome<Value> {
+    let bytes = exchange.throttle.read(content).await?;
+    let (value, _) = body::parse(&exchange.request.headers, &bytes)?;
+    Ok(decode::by_definition(resource.definition, value, FieldValidation::Ignore)?)
 }
 
 fn answer(resource: &Kind, spec: Option<Value>, status: Value) -> Answer {

@@ -6,20 +6,21 @@ use piecework_api::status::Status;
 use piecework_json::{Value, json};
 
 use crate::{
-    access::{self, Rule, nodes},
-    failure::Outcome,
-    state::Exchange,
+    authz::{self, Rule},
+    error::Outcome,
+    handlers::Exchange,
+    identity::node_name,
 };
 
-pub(super) async fn of(exchange: &Exchange, review: &Value) -> Outcome<Value> {
+pub(super) async fn of(exchange: &Exchange<'_>, review: &Value) -> Outcome<Value> {
     let namespace = review["spec"]["namespace"].as_str().unwrap_or("");
     if namespace.is_empty() {
         return Err(Status::bad_request("no namespace on request").into());
     }
-    let rules = access::rules_of(&exchange.state, &exchange.caller, namespace).await?;
+    let rules = authz::rules_of(&exchange.state.authorizer, &exchange.request.caller, namespace).await?;
     let (paths, resources): (Vec<Rule>, Vec<Rule>) = rules.into_iter().partition(|rule| !rule.non_resource_urls.is_empty());
     let mut status = json!({"resourceRules": resources, "nonResourceRules": paths, "incomplete": false});
-    if nodes::name_of(&exchange.caller).is_some() {
+    if node_name(&exchange.request.caller).is_some() {
         status["incomplete"] = json!(true);
         status["evaluationError"] = json!("node authorizer does not support user rule resolution");
     }

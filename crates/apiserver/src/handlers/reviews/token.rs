@@ -6,9 +6,13 @@
 use piecework_api::status::Status;
 use piecework_json::{Value, json};
 
-use crate::{authentication, failure::Outcome, state::Exchange, tokens};
+use crate::{
+    authn::{self, tokens},
+    error::Outcome,
+    handlers::Exchange,
+};
 
-pub(super) async fn token(exchange: &Exchange, review: &Value) -> Outcome<Value> {
+pub(super) async fn token(exchange: &Exchange<'_>, review: &Value) -> Outcome<Value> {
     let token = review["spec"]["token"].as_str().unwrap_or("");
     if token.is_empty() {
         return Err(Status::bad_request("token is required for TokenReview in authentication").into());
@@ -18,7 +22,7 @@ pub(super) async fn token(exchange: &Exchange, review: &Value) -> Outcome<Value>
     if audiences.is_empty() {
         audiences.push(tokens::ISSUER.to_owned());
     }
-    Ok(match authentication::of_token(&exchange.state, token, &audiences).await? {
+    Ok(match authn::of_token(&exchange.state.authenticator, token, &audiences).await? {
         Ok((identity, audiences)) => json!({"authenticated": true, "user": identity.user_info(), "audiences": audiences}),
         Err(why) => json!({"user": {}, "error": why}),
     })

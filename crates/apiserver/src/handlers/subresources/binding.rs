@@ -15,21 +15,22 @@ use piecework_store::{Error as StoreError, Expect, Op, Transaction};
 
 use crate::{
     admission::topology_labels,
-    body, create,
-    failure::Outcome,
-    keys,
-    respond::Answer,
-    state::{Exchange, State},
-    update::{self, MAX_WRITE_RETRIES},
-    write_options,
+    codec::{body, response::Answer},
+    error::Outcome,
+    handlers::{Exchange, HandlerState, write_options},
+    registry::{
+        create,
+        update::{self, MAX_WRITE_RETRIES},
+    },
+    storage::keys,
 };
 
-pub(crate) async fn bind(exchange: &Exchange, namespace: &str, pod: Option<&str>, content: Body) -> Outcome<Answer> {
-    let options = write_options::read(&exchange.query, "CreateOptions")?;
-    let bytes = exchange.read(content).await?;
-    let (binding, _) = body::parse(&exchange.headers, &bytes)?;
+pub(crate) async fn bind(exchange: &Exchange<'_>, namespace: &str, pod: Option<&str>, content: Body) -> Outcome<Answer> {
+    let options = write_options::read(&exchange.request.query, "CreateOptions")?;
+    let bytes = exchange.throttle.read(content).await?;
+    let (binding, _) = body::parse(&exchange.request.headers, &bytes)?;
     let binding = decode::by_definition("io.k8s.api.core.v1.Binding", binding, FieldValidation::Ignore)?;
-    let Some(kind) = kinds::by_kind("v1", "Pod") else { return Err(crate::failure::Failure::PageNotFound) };
+    let Some(kind) = kinds::by_kind("v1", "Pod") else { return Err(crate::error::Failure::PageNotFound) };
     let name = match (pod, meta::name(&binding)) {
         (Some(pod), "") => pod,
         (Some(pod), written) => {
@@ -40,7 +41,7 @@ pub(crate) async fn bind(exchange: &Exchange, namespace: &str, pod: Option<&str>
     };
     create::check_namespace(kind, Some(namespace), &binding)?;
     let target = target(name, &binding)?;
-    assign(&exchange.state, kind, namespace, name, target, &binding, options.dry_run).await?;
+    assign(exchange.state, kind, namespace, name, target, &binding, options.dry_run).await?;
     let status = piecework_json::to_value(Status::ok(201)).map_err(|error| Status::internal(error.to_string()))?;
     Ok(Answer::created(status))
 }
@@ -58,20 +59,20 @@ fn target<'a>(name: &str, binding: &'a Value) -> Outcome<&'a str> {
     if errors.is_empty() { Ok(node) } else { Err(Status::invalid_of("", "Binding", name, errors).into()) }
 }
 
-async fn assign(state: &State, kind: &Kind, namespace: &str, name: &str, node: &str, binding: &Value, dry_run: bool) -> Outcome<()> {
+async fn assign(state: &HandlerState, kind: &Kind, namespace: &str, name: &str, node: &str, binding: &Value, dry_run: bool) -> Outcome<()> {
     let key = keys::object(kind, Some(namespace), name);
     // Asked together: with etcd each question is a round trip.
-    let (found, labels) = tokio::join!(state.store.get(&key), topology_labels::of(state, node));
+    let (found, labels) = tokio::join!(state.storage.store.get(&key), topology_labels::of(&state.storage, node));
     let (mut entry, labels) = (found?.0, labels?);
     for _ in 0..=MAX_WRITE_RETRIES {
         let Some(current) = entry else { return Err(Status::not_found(kind, name).into()) };
-        let stored = state.decoded.get(kind, &current)?;
+        let stored = state.storage.decoded.get(kind, &current)?;
         let mut pod = stored.object.clone();
         update::check_uid(kind, name, meta::uid(binding), meta::uid(&pod))?;
         if let Some(why) = refusal(&pod) {
             return Err(Status::conflict(kind, name, &why).into());
         }
-        set_node(&mut pod, node, binding, &state.time());
+        set_node(&mut pod, node, binding, &state.storage.time());
         let adds = ["labels", "annotations"].iter().any(|field| binding["metadata"][*field].is_object());
         let errors = if adds { validation::bound(&pod, &stored.object) } else { Vec::new() };
         if !errors.is_empty() {
@@ -84,8 +85,8 @@ async fn assign(state: &State, kind: &Kind, namespace: &str, name: &str, node: &
             return Ok(());
         }
         let op = Op::Put { key: key.as_str().into(), expect: Expect::Revision(current.mod_revision), value: value.clone() };
-        let announced = state.decoded.announce(kind, &value, pod);
-        match state.store.commit(Transaction { ops: vec![op], relaxed: false }).await {
+        let announced = state.storage.decoded.announce(kind, &value, pod);
+        match state.storage.store.commit(Transaction { ops: vec![op], relaxed: false }).await {
             Ok(committed) => {
                 announced.stored(&key, committed.revision);
                 return Ok(());

@@ -16,14 +16,12 @@ use piecework_json::{Value, json};
 use piecework_store::{Error as StoreError, Expect, Op, Transaction};
 
 use crate::{
-    admission, body, delete,
-    delete_options::{self, DeleteOptions},
-    failure::{Failure, Outcome},
-    get, keys,
-    respond::Answer,
-    state::{Exchange, State},
-    update::MAX_WRITE_RETRIES,
-    write_options,
+    authz::nodes,
+    codec::{body, response::Answer},
+    error::{Failure, Outcome},
+    handlers::{Exchange, HandlerState, delete_options, write_options},
+    registry::{delete, update::MAX_WRITE_RETRIES},
+    storage::{deletion::DeleteOptions, keys, lookup},
 };
 
 /// Evictions that one budget may have granted without the deletion being seen; beyond it the controller is not keeping up.
@@ -32,10 +30,10 @@ pub const MAX_DISRUPTED_PODS: usize = 2000;
 pub const RETRY_AFTER_SECONDS: u32 = 10;
 const BLOCKED: &str = "Cannot evict pod as it would violate the pod's disruption budget.";
 
-pub(crate) async fn evict(exchange: &Exchange, namespace: &str, name: &str, content: Body) -> Outcome<Answer> {
-    let query = write_options::read(&exchange.query, "CreateOptions")?;
-    let bytes = exchange.read(content).await?;
-    let (eviction, _) = body::parse(&exchange.headers, &bytes)?;
+pub(crate) async fn evict(exchange: &Exchange<'_>, namespace: &str, name: &str, content: Body) -> Outcome<Answer> {
+    let query = write_options::read(&exchange.request.query, "CreateOptions")?;
+    let bytes = exchange.throttle.read(content).await?;
+    let (eviction, _) = body::parse(&exchange.request.headers, &bytes)?;
     if !matches!(eviction["kind"].as_str(), None | Some("" | "Eviction")) {
         return Err(Status::bad_request("the body of an eviction must be of kind Eviction").into());
     }
@@ -56,23 +54,23 @@ pub(crate) async fn evict(exchange: &Exchange, namespace: &str, name: &str, cont
 }
 
 struct Eviction<'a> {
-    exchange: &'a Exchange,
+    exchange: &'a Exchange<'a>,
     kind: &'static Kind,
     namespace: &'a str,
     name: &'a str,
 }
 
 impl Eviction<'_> {
-    fn state(&self) -> &Arc<State> {
-        &self.exchange.state
+    fn state(&self) -> &HandlerState {
+        self.exchange.state
     }
 
     /// Tries again when the Pod or its budget changed in between.
     async fn run(&self, options: &DeleteOptions) -> Outcome<()> {
         for _ in 0..=MAX_WRITE_RETRIES {
-            let found = get::stored(self.state(), self.kind, Some(self.namespace), self.name).await?;
+            let found = lookup::stored(&self.state().storage, self.kind, Some(self.namespace), self.name).await?;
             let pod = &found.object;
-            crate::access::nodes::check_own(&self.exchange.caller, self.kind, pod)?;
+            nodes::check_own(&self.exchange.request.caller, self.kind, pod)?;
             // Before anything is charged: a refused eviction costs nothing.
             delete::check_preconditions(self.kind, self.name, options, pod)?;
             // Who looked at this Pod must not delete another one of its name.
@@ -101,28 +99,30 @@ impl Eviction<'_> {
 
     /// Goes on when the request is given up: a Pod that is marked and charged must go. Out: false when something had changed.
     async fn mark_and_delete(&self, ops: Vec<Op>, options: DeleteOptions) -> Outcome<bool> {
-        let (state, by, kind) = (Arc::clone(self.state()), Arc::clone(&self.exchange.caller), self.kind);
+        let (registry, by, kind) = (Arc::clone(&self.state().registry), Arc::clone(&self.exchange.request.caller), self.kind);
         let (namespace, name) = (self.namespace.to_owned(), self.name.to_owned());
         let both = tokio::spawn(async move {
-            match state.store.commit(Transaction { ops, relaxed: false }).await {
+            match registry.storage.store.commit(Transaction { ops, relaxed: false }).await {
                 Err(StoreError::Conflict { .. }) => return Ok(false),
                 outcome => outcome?,
             };
             // The version was the one asked for when the Pod was marked; what happens to the Pod from now on is part of its end.
             let options = DeleteOptions { resource_version: None, ..options };
-            delete::remove(&state, &by, kind, Some(&namespace), &name, &options).await.map(|_| true)
+            delete::remove(&registry, &by, kind, Some(&namespace), &name, &options).await.map(|_| true)
         });
         both.await.map_err(|error| Status::internal(error.to_string()))?
     }
 
     async fn delete(&self, options: &DeleteOptions) -> Outcome<()> {
-        delete::remove(self.state(), &self.exchange.caller, self.kind, Some(self.namespace), self.name, options).await.map(|_| ())
+        delete::remove(&self.state().registry, &self.exchange.request.caller, self.kind, Some(self.namespace), self.name, options)
+            .await
+            .map(|_| ())
     }
 
     /// The write that takes the Pod from what its budget allows. Without a budget there is nothing to ask.
     async fn charge(&self, pod: &Value) -> Outcome<Option<Op>> {
         let Some(kind) = kinds::by_kind("policy/v1", "PodDisruptionBudget") else { return Ok(None) };
-        let all = admission::all(self.state(), "policy/v1", "PodDisruptionBudget", Some(self.namespace)).await?;
+        let all = lookup::all(&self.state().storage, "policy/v1", "PodDisruptionBudget", Some(self.namespace)).await?;
         let mut matching = all.into_iter().filter(|budget| selects(&budget.object, pod));
         let Some(budget) = matching.next() else { return Ok(None) };
         if matching.next().is_some() {
@@ -132,7 +132,7 @@ impl Eviction<'_> {
         if may_ignore(&budget.object, pod) {
             return Ok(None);
         }
-        let granted = grant(&budget.object, self.name, &self.state().time())?;
+        let granted = grant(&budget.object, self.name, &self.state().storage.time())?;
         put(kind, self.namespace, &budget.object, &granted).map(Some)
     }
 
@@ -143,7 +143,7 @@ impl Eviction<'_> {
         conditions.retain(|condition| condition["type"] != "DisruptionTarget");
         conditions.push(
             json!({"type": "DisruptionTarget", "status": "True", "reason": "EvictionByEvictionAPI", "message": "Eviction API: evicting",
-            "lastProbeTime": null, "lastTransitionTime": self.state().time()}),
+            "lastProbeTime": null, "lastTransitionTime": self.state().storage.time()}),
         );
         pod["status"]["conditions"] = Value::Array(conditions);
         pod

@@ -14,14 +14,14 @@ use piecework_api::{
 use piecework_json::Value;
 use piecework_streaming::{negotiation::log_messages, send_bytes};
 
+use super::{node_client::node_of, streams};
 use crate::{
-    failure::{Failure, Outcome},
-    get, long_running, messages,
-    node_agents::node_of,
-    query::Query,
-    respond,
-    state::Exchange,
-    streams,
+    codec::response,
+    error::{Failure, Outcome},
+    flow_control::long_running,
+    handlers::{Exchange, websocket},
+    request::query::Query,
+    storage::lookup,
 };
 
 /// Characters that stay as they are inside a path segment or query value.
@@ -34,25 +34,25 @@ struct LogOptions {
     previous: bool,
 }
 
-pub(crate) async fn log(exchange: &Exchange, kind: &Kind, namespace: &str, name: &str) -> Outcome<Response<Body>> {
-    let stream = exchange.open_stream()?;
-    let as_messages = match log_messages(&exchange.headers) {
-        Ok(agreed) => agreed.zip(exchange.upgrade.clone()),
+pub(crate) async fn log(exchange: &Exchange<'_>, kind: &Kind, namespace: &str, name: &str) -> Outcome<Response<Body>> {
+    let stream = exchange.throttle.open_stream()?;
+    let as_messages = match log_messages(&exchange.request.headers) {
+        Ok(agreed) => agreed.zip(exchange.request.upgrade.clone()),
         Err(refusal) => return Ok(streams::refused(refusal)),
     };
     let answer = long_running::while_answered(stream, of_agent(exchange, kind, namespace, name).await?);
     let Some(((head, base64), upgrade)) = as_messages else { return Ok(answer) };
     let chunks = answer.into_body().into_data_stream().map(Result::ok);
-    Ok(messages::switch(exchange, head, upgrade, move |socket| send_bytes(socket, chunks, base64)))
+    Ok(websocket::switch(exchange, head, upgrade, move |socket| send_bytes(socket, chunks, base64)))
 }
 
-async fn of_agent(exchange: &Exchange, kind: &Kind, namespace: &str, name: &str) -> Outcome<Response<Body>> {
-    let options = options(&exchange.query, name)?;
-    let stored = get::stored(&exchange.state, kind, Some(namespace), name).await?;
+async fn of_agent(exchange: &Exchange<'_>, kind: &Kind, namespace: &str, name: &str) -> Outcome<Response<Body>> {
+    let options = options(&exchange.request.query, name)?;
+    let stored = lookup::stored(&exchange.state.storage, kind, Some(namespace), name).await?;
     let pod = &stored.object;
-    let container = container(pod, name, exchange.query.text("container"))?;
+    let container = container(pod, name, exchange.request.query.text("container"))?;
     // Not scheduled yet: nothing was written, nothing is wrong.
-    let Some(node) = node_of(&exchange.state, pod).await? else {
+    let Some(node) = node_of(&exchange.state.storage, pod).await? else {
         let mut nothing = plain(Body::empty());
         *nothing.status_mut() = StatusCode::NO_CONTENT;
         return Ok(nothing);
@@ -64,7 +64,7 @@ async fn of_agent(exchange: &Exchange, kind: &Kind, namespace: &str, name: &str)
         path = format!("{path}?{}", pairs.join("&"));
     }
     let answer = exchange.state.node_agents.fetch(&node.object, &path).await?;
-    Ok(plain(exchange.until_stopped(answer.into_body())))
+    Ok(plain(exchange.request.until_stopped(answer.into_body())))
 }
 
 pub(crate) fn quote(text: &str) -> String {
@@ -72,7 +72,7 @@ pub(crate) fn quote(text: &str) -> String {
 }
 
 fn plain(body: Body) -> Response<Body> {
-    let mut response = respond::with_type(StatusCode::OK, "text/plain", bytes::Bytes::new());
+    let mut response = response::with_type(StatusCode::OK, "text/plain", bytes::Bytes::new());
     *response.body_mut() = body;
     response.headers_mut().remove(header::CONTENT_LENGTH);
     response.headers_mut().insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));

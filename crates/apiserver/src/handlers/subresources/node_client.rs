@@ -16,15 +16,13 @@ use hyper_util::{
     rt::TokioExecutor,
 };
 use piecework_api::{kinds, status::Status};
-use piecework_telemetry::format_error_chain;
 use piecework_json::Value;
+use piecework_telemetry::format_error_chain;
 
 use crate::{
-    decoded::Decoded,
-    failure::{Failure, Outcome},
-    get,
+    error::{Failure, Outcome},
     keepalive::{KEEPALIVE_IDLE, KEEPALIVE_INTERVAL, KEEPALIVE_RETRIES},
-    state::State,
+    storage::{Storage, cache::Decoded, lookup},
 };
 
 /// How long a connection to a node agent may take.
@@ -108,13 +106,13 @@ impl NodeAgents {
 }
 
 /// The node that a Pod is bound to, if it is.
-pub(crate) async fn node_of(state: &State, pod: &Value) -> Outcome<Option<Arc<Decoded>>> {
+pub(crate) async fn node_of(storage: &Storage, pod: &Value) -> Outcome<Option<Arc<Decoded>>> {
     let name = pod["spec"]["nodeName"].as_str().unwrap_or_default();
     if name.is_empty() {
         return Ok(None);
     }
     let nodes = kinds::by_kind("v1", "Node").ok_or(Failure::PageNotFound)?;
-    get::stored(state, nodes, None, name).await.map(Some)
+    lookup::stored(storage, nodes, None, name).await.map(Some)
 }
 
 /// Code and text of an answer that is no success.

@@ -16,20 +16,21 @@ use piecework_api::{
     meta,
     status::Status,
 };
-use piecework_telemetry::format_error_chain;
 use piecework_json::Value;
 use piecework_streaming::{Incoming, connect_port, negotiation::ask_for_ports};
+use piecework_telemetry::format_error_chain;
 
+use super::{log::quote, node_client::node_of, streams};
 use crate::{
-    decoded::Decoded,
-    failure::{Failure, Outcome},
-    get,
-    log::quote,
-    long_running::{Open, while_answered},
-    node_agents::node_of,
-    path::{self, ResourcePath},
-    state::{Exchange, State, stopped},
-    streams,
+    error::{Failure, Outcome},
+    flow_control::long_running::{Open, while_answered},
+    handlers::{Exchange, HandlerState},
+    request::{
+        path::{self, ResourcePath},
+        shutdown::stopped,
+    },
+    storage::{cache::Decoded, lookup},
+    strategy::{KindStrategy, ProxyTarget},
 };
 
 /// The port of a Pod that names none (that of `http`).
@@ -74,9 +75,14 @@ impl<'a> Place<'a> {
     }
 }
 
-pub(crate) async fn proxy(exchange: &Exchange, path: &ResourcePath, (method, uri): (&Method, &Uri), body: Body) -> Outcome<Response<Body>> {
+pub(crate) async fn proxy(
+    exchange: &Exchange<'_>,
+    path: &ResourcePath,
+    (method, uri): (&Method, &Uri),
+    body: Body,
+) -> Outcome<Response<Body>> {
     let (above, below) = path::proxied(uri.path()).ok_or(Failure::PageNotFound)?;
-    let upgrades = exchange.headers.get(header::UPGRADE).is_some_and(|to| to.as_bytes().eq_ignore_ascii_case(WEBSOCKET.as_bytes()));
+    let upgrades = exchange.request.headers.get(header::UPGRADE).is_some_and(|to| to.as_bytes().eq_ignore_ascii_case(WEBSOCKET.as_bytes()));
     let query = uri.query().map_or_else(String::new, |query| format!("?{query}"));
     if below.is_empty() && !upgrades {
         // Links that are relative would lead elsewhere.
@@ -84,15 +90,13 @@ pub(crate) async fn proxy(exchange: &Exchange, path: &ResourcePath, (method, uri
     }
     let place = Place::parse(path.kind, path.name.as_deref().unwrap_or_default())?;
     let asked = format!("{}{query}", if below.is_empty() { "/" } else { below });
-    let (state, stream) = (&exchange.state, exchange.open_stream()?);
-    if path.kind.kind == "Node" {
-        return Ok(while_answered(stream, agent(exchange, path.kind, &place, method, &asked).await?));
-    }
+    let (state, stream) = (exchange.state, exchange.throttle.open_stream()?);
     let namespace = path.namespace.as_deref().unwrap_or_default();
-    let (pod, port) = match path.kind.kind {
-        "Service" => behind_service(state, path.kind, namespace, &place).await?,
-        _ => {
-            let pod = get::stored(state, path.kind, Some(namespace), place.name).await?;
+    let (pod, port) = match KindStrategy::for_kind(path.kind).proxy_target.ok_or(Failure::PageNotFound)? {
+        ProxyTarget::NodeAgent => return Ok(while_answered(stream, agent(exchange, path.kind, &place, method, &asked).await?)),
+        ProxyTarget::ServiceEndpoint => behind_service(state, path.kind, namespace, &place).await?,
+        ProxyTarget::Pod => {
+            let pod = lookup::stored(&state.storage, path.kind, Some(namespace), place.name).await?;
             let port = port_of(&pod.object, &place)?;
             (pod, port)
         }
@@ -104,13 +108,13 @@ pub(crate) async fn proxy(exchange: &Exchange, path: &ResourcePath, (method, uri
     tokio::spawn(connection.with_upgrades());
     let mut request = Request::builder().method(method).uri(&asked);
     passed(&mut request, exchange, &address, upgrades);
-    let measured = exchange.headers.contains_key(header::CONTENT_LENGTH) || body.is_end_stream();
+    let measured = exchange.request.headers.contains_key(header::CONTENT_LENGTH) || body.is_end_stream();
     if !measured {
         // Else a GET would lose its body.
         request = request.header(header::TRANSFER_ENCODING, "chunked");
     }
     let request = request.body(body).map_err(|error| Status::bad_request(error.to_string()))?;
-    let mut stop = exchange.stop.clone();
+    let mut stop = exchange.request.stop.clone();
     let answer = tokio::select! {
         biased;
         () = stopped(&mut stop) => return Err(Status::unavailable("the server is stopping").into()),
@@ -159,19 +163,19 @@ fn port_of(pod: &Value, place: &Place<'_>) -> Outcome<u16> {
 }
 
 /// One of the ready Pods behind a Service, and its port.
-async fn behind_service(state: &State, kind: &Kind, namespace: &str, place: &Place<'_>) -> Outcome<(Arc<Decoded>, u16)> {
-    let service = get::stored(state, kind, Some(namespace), place.name).await?;
+async fn behind_service(state: &HandlerState, kind: &Kind, namespace: &str, place: &Place<'_>) -> Outcome<(Arc<Decoded>, u16)> {
+    let service = lookup::stored(&state.storage, kind, Some(namespace), place.name).await?;
     let wanted = name_of_port(&service.object, place)?;
     let nobody = || Failure::from(Status::unavailable(format!("no endpoints available for service {:?}", place.name)));
     let known = |kind| kinds::by_kind("v1", kind).ok_or(Failure::PageNotFound);
-    let endpoints = get::stored(state, known("Endpoints")?, Some(namespace), place.name).await.map_err(|_| nobody())?;
+    let endpoints = lookup::stored(&state.storage, known("Endpoints")?, Some(namespace), place.name).await.map_err(|_| nobody())?;
     let mut behind = pods_behind(&endpoints.object, wanted);
     if behind.is_empty() {
         return Err(nobody());
     }
     let index = state.identifiers.between(0, behind.len() as u64 - 1) as usize;
     let (name, port) = behind.swap_remove(index);
-    Ok((get::stored(state, known("Pod")?, Some(namespace), name).await?, port))
+    Ok((lookup::stored(&state.storage, known("Pod")?, Some(namespace), name).await?, port))
 }
 
 /// The name of a Service's port, which may be asked for by its number.
@@ -206,19 +210,21 @@ fn pods_behind<'a>(endpoints: &'a Value, port: &str) -> Vec<(&'a str, u16)> {
 }
 
 /// A connection to a port of a Pod, by way of its node's agent, and where that says why there is none.
-async fn connect(state: &State, pod: &Value, namespace: &str, port: u16) -> Outcome<(tokio::io::DuplexStream, Incoming)> {
+async fn connect(state: &HandlerState, pod: &Value, namespace: &str, port: u16) -> Outcome<(tokio::io::DuplexStream, Incoming)> {
     let name = meta::name(pod);
-    let node = node_of(state, pod).await?.ok_or_else(|| Status::bad_request(format!("pod {name} does not have a host assigned")))?;
+    let node =
+        node_of(&state.storage, pod).await?.ok_or_else(|| Status::bad_request(format!("pod {name} does not have a host assigned")))?;
     let path = format!("/portForward/{}/{}/{}?outside=1", quote(namespace), quote(name), quote(meta::uid(pod)));
     let agreed = state.node_agents.upgrade(&node.object, Method::POST, &path, ask_for_ports()).await?;
-    let socket = hyper::upgrade::on(agreed).await.map_err(|error| Status::internal(format!("the node agent: {}", format_error_chain(&error))))?;
+    let socket =
+        hyper::upgrade::on(agreed).await.map_err(|error| Status::internal(format!("the node agent: {}", format_error_chain(&error))))?;
     Ok(connect_port(TokioIo::new(socket), port).await)
 }
 
 /// The head that the Pod gets.
-fn passed(request: &mut request::Builder, exchange: &Exchange, address: &str, upgrades: bool) {
+fn passed(request: &mut request::Builder, exchange: &Exchange<'_>, address: &str, upgrades: bool) {
     let Some(headers) = request.headers_mut() else { return };
-    for (name, value) in &exchange.headers {
+    for (name, value) in &exchange.request.headers {
         let ours = NOT_PASSED.contains(name) || name.as_str() == KEEP_ALIVE || name.as_str().starts_with(IMPERSONATION);
         if !ours || (upgrades && (name == header::CONNECTION || name == header::UPGRADE)) {
             headers.append(name.clone(), value.clone());
@@ -227,23 +233,23 @@ fn passed(request: &mut request::Builder, exchange: &Exchange, address: &str, up
     if let Ok(host) = HeaderValue::from_str(address) {
         headers.insert(header::HOST, host);
     }
-    if let Some(Ok(from)) = exchange.peer.map(|peer| HeaderValue::from_str(&peer.ip().to_string())) {
+    if let Some(Ok(from)) = exchange.request.peer.map(|peer| HeaderValue::from_str(&peer.ip().to_string())) {
         headers.append(FORWARDED_FOR, from);
     }
 }
 
 /// The answer as the client gets it; a connection that changes its protocol is joined to the client's.
 fn answered(
-    exchange: &Exchange,
+    exchange: &Exchange<'_>,
     (mut answer, stream): (Response<hyper::body::Incoming>, Option<Arc<Open>>),
     above: &str,
     address: &str,
 ) -> Response<Body> {
     let switches = answer.status() == StatusCode::SWITCHING_PROTOCOLS;
-    if let (true, Some(client)) = (switches, exchange.upgrade.clone()) {
+    if let (true, Some(client)) = (switches, exchange.request.upgrade.clone()) {
         let pod = hyper::upgrade::on(&mut answer);
-        let framed = exchange.headers.contains_key(header::SEC_WEBSOCKET_KEY);
-        tokio::spawn(streams::join(client, pod, framed, exchange.stop.clone(), stream.clone()));
+        let framed = exchange.request.headers.contains_key(header::SEC_WEBSOCKET_KEY);
+        tokio::spawn(streams::join(client, pod, framed, exchange.request.stop.clone(), stream.clone()));
     }
     let (mut parts, body) = answer.into_parts();
     if !switches {
@@ -253,7 +259,7 @@ fn answered(
     OF_THE_ORIGIN.iter().for_each(|name| drop(parts.headers.remove(*name)));
     lead_back(&mut parts.headers, above, address);
     keep_cookies(&mut parts.headers, above);
-    while_answered(stream, Response::from_parts(parts, exchange.until_stopped(Body::new(body))))
+    while_answered(stream, Response::from_parts(parts, exchange.request.until_stopped(Body::new(body))))
 }
 
 /// What one Pod has a browser remember is not for another one.
@@ -285,8 +291,8 @@ fn lead_back(headers: &mut HeaderMap, above: &str, address: &str) {
 }
 
 /// What a node's agent itself answers; it serves nothing that could be written.
-async fn agent(exchange: &Exchange, kind: &Kind, place: &Place<'_>, method: &Method, asked: &str) -> Outcome<Response<Body>> {
-    let node = get::stored(&exchange.state, kind, None, place.name).await?;
+async fn agent(exchange: &Exchange<'_>, kind: &Kind, place: &Place<'_>, method: &Method, asked: &str) -> Outcome<Response<Body>> {
+    let node = lookup::stored(&exchange.state.storage, kind, None, place.name).await?;
     let own = node.object["status"]["daemonEndpoints"]["kubeletEndpoint"]["Port"].as_u64().map(|port| port.to_string());
     if place.port.is_some_and(|port| own.as_deref() != Some(port)) {
         return Err(Status::bad_request("piecework passes requests on to a node's agent only, not to other ports of the node").into());
@@ -295,7 +301,7 @@ async fn agent(exchange: &Exchange, kind: &Kind, place: &Place<'_>, method: &Met
         return Err(Status::method_not_allowed(&method.as_str().to_lowercase(), kind).into());
     }
     let answer = exchange.state.node_agents.call(&node.object, Method::GET, asked, HeaderMap::new()).await?;
-    Ok(answer.map(|body| exchange.until_stopped(Body::new(body))))
+    Ok(answer.map(|body| exchange.request.until_stopped(Body::new(body))))
 }
 
 #[cfg(test)]

@@ -21,15 +21,20 @@ use tokio::{
     time::timeout,
 };
 
-use crate::{
-    failure::Outcome,
-    get,
+use super::{
     log::{container, quote},
-    long_running::Open,
-    node_agents::node_of,
-    query::Query,
-    respond,
-    state::{Exchange, Stop, stopped},
+    node_client::node_of,
+};
+use crate::{
+    codec::response,
+    error::Outcome,
+    flow_control::long_running::Open,
+    handlers::Exchange,
+    request::{
+        query::Query,
+        shutdown::{Stop, stopped},
+    },
+    storage::lookup,
 };
 
 /// Bytes in each direction between a client and a node agent.
@@ -47,33 +52,33 @@ static PASSED: [HeaderName; 7] = [
     STREAM_PROTOCOL_VERSION,
 ];
 
-pub(crate) async fn connect(exchange: &Exchange, kind: &Kind, namespace: &str, name: &str, what: &str) -> Outcome<Response<Body>> {
-    if exchange.query.get("dryRun").is_some() {
+pub(crate) async fn connect(exchange: &Exchange<'_>, kind: &Kind, namespace: &str, name: &str, what: &str) -> Outcome<Response<Body>> {
+    if exchange.request.query.get("dryRun").is_some() {
         return Err(Status::bad_request("dryRun is not supported").into());
     }
-    let stored = get::stored(&exchange.state, kind, Some(namespace), name).await?;
+    let stored = lookup::stored(&exchange.state.storage, kind, Some(namespace), name).await?;
     let pod = &stored.object;
-    let path = path(pod, namespace, name, what, &exchange.query)?;
+    let path = path(pod, namespace, name, what, &exchange.request.query)?;
     let purpose = if what == "portforward" { Purpose::PortForward } else { Purpose::Command };
-    if let Err(refusal) = negotiate(purpose, &exchange.headers) {
+    if let Err(refusal) = negotiate(purpose, &exchange.request.headers) {
         return Ok(refused(refusal));
     }
-    let Some(client) = exchange.upgrade.clone() else {
+    let Some(client) = exchange.request.upgrade.clone() else {
         return Err(Status::bad_request("this connection cannot be upgraded: use HTTP/1.1").into());
     };
-    let stream = exchange.open_stream()?;
-    let node = node_of(&exchange.state, pod).await?;
+    let stream = exchange.throttle.open_stream()?;
+    let node = node_of(&exchange.state.storage, pod).await?;
     let node = node.ok_or_else(|| Status::bad_request(format!("pod {name} does not have a host assigned")))?;
     let node = &node.object;
     // What a WebSocket asks with is GET, what SPDY asks with is POST.
-    let method = if exchange.headers.contains_key(header::SEC_WEBSOCKET_KEY) { Method::GET } else { Method::POST };
-    let mut agreed = exchange.state.node_agents.upgrade(node, method, &path, passed(&exchange.headers)).await?;
+    let method = if exchange.request.headers.contains_key(header::SEC_WEBSOCKET_KEY) { Method::GET } else { Method::POST };
+    let mut agreed = exchange.state.node_agents.upgrade(node, method, &path, passed(&exchange.request.headers)).await?;
     let mut response = Response::new(Body::empty());
     *response.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
     *response.headers_mut() = passed(agreed.headers());
     let agent = hyper::upgrade::on(&mut agreed);
-    let framed = exchange.headers.contains_key(header::SEC_WEBSOCKET_KEY);
-    tokio::spawn(join(client, agent, framed, exchange.stop.clone(), stream));
+    let framed = exchange.request.headers.contains_key(header::SEC_WEBSOCKET_KEY);
+    tokio::spawn(join(client, agent, framed, exchange.request.stop.clone(), stream));
     Ok(response)
 }
 
@@ -131,7 +136,7 @@ fn passed(headers: &HeaderMap) -> HeaderMap {
 pub(crate) fn refused(refusal: Refusal) -> Response<Body> {
     let reason = if refusal.code == 403 { "Forbidden" } else { "BadRequest" };
     let code = StatusCode::from_u16(refusal.code).unwrap_or(StatusCode::BAD_REQUEST);
-    let mut response = respond::json(code, &Status::failure(refusal.code, reason, refusal.message));
+    let mut response = response::json(code, &Status::failure(refusal.code, reason, refusal.message));
     response.headers_mut().insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
     for name in refusal.accepted {
         response.headers_mut().append(ACCEPTED_STREAM_PROTOCOL_VERSIONS, HeaderValue::from_static(name));
@@ -176,7 +181,7 @@ mod tests {
     use piecework_json::json;
 
     use super::*;
-    use crate::failure::Failure;
+    use crate::error::Failure;
 
     #[tokio::test]
     async fn what_a_client_sent_before_it_left_arrives() {

@@ -4,7 +4,7 @@
 //! that runs as another account.
 
 use axum::body::Body;
-use jiff::{SignedDuration, Timestamp};
+use jiff::SignedDuration;
 use piecework_api::{
     decode::{self, FieldValidation},
     kinds::{self, Kind},
@@ -14,20 +14,19 @@ use piecework_api::{
 };
 use piecework_json::{Value, json};
 
-use super::{
-    ISSUER,
-    claims::{Claims, Kubernetes, Object},
-    jwt, user_name,
-};
 use crate::{
-    access::nodes,
     admission::token_volume::POD_TOKEN_SECONDS,
-    body, create,
-    failure::{Failure, Outcome},
-    get,
-    respond::Answer,
-    state::{Exchange, State},
-    write_options,
+    authn::tokens::{
+        ISSUER,
+        claims::{Kubernetes, Object},
+        issue::{MAX_EXPIRATION_SECONDS, issue},
+    },
+    authz::nodes,
+    codec::{body, response::Answer},
+    error::{Failure, Outcome},
+    handlers::{Exchange, write_options},
+    registry::create,
+    storage::{Storage, lookup},
 };
 
 const DEFINITION: &str = "io.k8s.api.authentication.v1.TokenRequest";
@@ -35,24 +34,28 @@ const DEFINITION: &str = "io.k8s.api.authentication.v1.TokenRequest";
 const DEFAULT_EXPIRATION_SECONDS: i64 = 3600;
 /// Shortest validity, in seconds.
 const MIN_EXPIRATION_SECONDS: i64 = 600;
-/// Longest validity, in seconds.
-const MAX_EXPIRATION_SECONDS: i64 = 1 << 32;
 /// How long the token of a Pod's own volume is really accepted, in seconds: a year, as upstream. Many programs read the file only once, and
 /// their Pod runs on. It ends with the Pod in any case.
 const POD_TOKEN_ACCEPTED_SECONDS: i64 = 365 * 24 * 3600;
 
-pub(crate) async fn create(exchange: &Exchange, accounts: &'static Kind, namespace: &str, name: &str, content: Body) -> Outcome<Answer> {
-    write_options::read(&exchange.query, "CreateOptions")?;
-    let bytes = exchange.read(content).await?;
-    let (value, _) = body::parse(&exchange.headers, &bytes)?;
+pub(crate) async fn create(
+    exchange: &Exchange<'_>,
+    accounts: &'static Kind,
+    namespace: &str,
+    name: &str,
+    content: Body,
+) -> Outcome<Answer> {
+    write_options::read(&exchange.request.query, "CreateOptions")?;
+    let bytes = exchange.throttle.read(content).await?;
+    let (value, _) = body::parse(&exchange.request.headers, &bytes)?;
     let request = decode::by_definition(DEFINITION, value, FieldValidation::Ignore)?;
     create::check_namespace(accounts, Some(namespace), &request)?;
     let written = meta::name(&request);
     if !matches!(written, "" | "-") && written != name {
         return Err(invalid(name, FieldError::invalid("metadata.name", written, "must match the service account name if specified")));
     }
-    let state = &exchange.state;
-    let account = get::stored(state, accounts, Some(namespace), name).await?;
+    let state = exchange.state;
+    let account = lookup::stored(&state.storage, accounts, Some(namespace), name).await?;
     let seconds = request["spec"]["expirationSeconds"].as_i64().unwrap_or(DEFAULT_EXPIRATION_SECONDS);
     check_expiration(seconds)?;
     let mut private = Kubernetes {
@@ -63,7 +66,7 @@ pub(crate) async fn create(exchange: &Exchange, accounts: &'static Kind, namespa
         serviceaccount: Object { name: name.to_owned(), uid: meta::uid(&account.object).to_owned() },
     };
     let reference = &request["spec"]["boundObjectRef"];
-    nodes::may_request_token(&exchange.caller, accounts, name, reference)?;
+    nodes::may_request_token(&exchange.request.caller, accounts, name, reference)?;
     if reference.is_object() {
         bind(exchange, accounts, name, &request["spec"], &mut private).await?;
     }
@@ -72,10 +75,10 @@ pub(crate) async fn create(exchange: &Exchange, accounts: &'static Kind, namespa
     if audiences.is_empty() {
         audiences.push(ISSUER.to_owned());
     }
-    let now = state.now();
+    let now = state.storage.now();
     // The answer names the early end, as upstream: who keeps to it is never late.
     let of_volume = private.pod.is_some() && seconds == POD_TOKEN_SECONDS && audiences == [ISSUER];
-    let token = issue(state, private, audiences.clone(), if of_volume { POD_TOKEN_ACCEPTED_SECONDS } else { seconds }, now)?;
+    let token = issue(&state.authenticator, private, audiences.clone(), if of_volume { POD_TOKEN_ACCEPTED_SECONDS } else { seconds }, now)?;
     let mut spec = json!({"audiences": audiences, "expirationSeconds": seconds, "boundObjectRef": reference});
     if !reference.is_object() {
         spec["boundObjectRef"] = Value::Null;
@@ -85,19 +88,6 @@ pub(crate) async fn create(exchange: &Exchange, accounts: &'static Kind, namespa
         "metadata": {"name": name, "namespace": namespace, "creationTimestamp": strategy::time(now)},
         "spec": spec, "status": {"token": token, "expirationTimestamp": strategy::time(now + SignedDuration::from_secs(seconds))},
     })))
-}
-
-/// A token without a foreseeable end, for an account's own Secret: it ends with the Secret, or with the account.
-pub(crate) fn of_secret(state: &State, namespace: &str, account: &Value, secret: &Value) -> Outcome<String> {
-    let object = |object: &Value| Object { name: meta::name(object).to_owned(), uid: meta::uid(object).to_owned() };
-    let bound = Kubernetes {
-        namespace: namespace.to_owned(),
-        node: None,
-        pod: None,
-        secret: Some(object(secret)),
-        serviceaccount: object(account),
-    };
-    issue(state, bound, vec![ISSUER.to_owned()], MAX_EXPIRATION_SECONDS, state.now())
 }
 
 fn check_expiration(seconds: i64) -> Outcome<()> {
@@ -115,23 +105,9 @@ fn invalid(name: &str, error: FieldError) -> Failure {
     Status::invalid_of("authentication.k8s.io", "TokenRequest", name, vec![error]).into()
 }
 
-fn issue(state: &State, kubernetes: Kubernetes, aud: Vec<String>, seconds: i64, now: Timestamp) -> Outcome<String> {
-    let claims = Claims {
-        aud,
-        exp: now.as_second() + seconds,
-        iat: now.as_second(),
-        iss: ISSUER.to_owned(),
-        jti: state.identifiers.uid(),
-        nbf: now.as_second(),
-        sub: user_name(&kubernetes.namespace, &kubernetes.serviceaccount.name),
-        kubernetes,
-    };
-    Ok(jwt::encode(&state.token_key, &claims).map_err(Status::internal)?)
-}
-
 /// Fills in the object that the token is to live and die with.
-async fn bind(exchange: &Exchange, accounts: &Kind, account: &str, spec: &Value, private: &mut Kubernetes) -> Outcome<()> {
-    let (state, reference) = (&exchange.state, &spec["boundObjectRef"]);
+async fn bind(exchange: &Exchange<'_>, accounts: &Kind, account: &str, spec: &Value, private: &mut Kubernetes) -> Outcome<()> {
+    let (state, reference) = (exchange.state, &spec["boundObjectRef"]);
     let namespace = private.namespace.clone();
     let text = |field: &str| reference[field].as_str().unwrap_or("");
     let (kind, name, uid) = (text("kind"), text("name"), text("uid"));
@@ -142,7 +118,7 @@ async fn bind(exchange: &Exchange, accounts: &Kind, account: &str, spec: &Value,
         _ => return Err(Status::bad_request(format!("cannot bind token to object of type {group}/{version}, Kind={kind}")).into()),
     };
     let Some(kind) = kinds::by_kind("v1", kind) else { return Err(Status::internal(format!("{kind} is not served")).into()) };
-    let found = get::stored(state, kind, place, name).await?;
+    let found = lookup::stored(&state.storage, kind, place, name).await?;
     let object = &found.object;
     if kind.kind == "Pod" && object["spec"]["serviceAccountName"].as_str().unwrap_or("") != account {
         let why = format!("cannot bind token for serviceaccount {account:?} to pod running with different serviceaccount name.");
@@ -158,8 +134,8 @@ async fn bind(exchange: &Exchange, accounts: &Kind, account: &str, spec: &Value,
     let bound = Object { name: name.to_owned(), uid: meta::uid(object).to_owned() };
     match kind.kind {
         "Pod" => {
-            nodes::may_bind_token(&exchange.caller, accounts, account, object, &spec["audiences"])?;
-            private.node = node_of(state, object).await?;
+            nodes::may_bind_token(&exchange.request.caller, accounts, account, object, &spec["audiences"])?;
+            private.node = node_of(&state.storage, object).await?;
             private.pod = Some(bound);
         }
         "Node" => private.node = Some(bound),
@@ -169,9 +145,9 @@ async fn bind(exchange: &Exchange, accounts: &Kind, account: &str, spec: &Value,
 }
 
 /// The Node that a Pod runs on; only its name when it has no object.
-async fn node_of(state: &State, pod: &Value) -> Outcome<Option<Object>> {
+async fn node_of(storage: &Storage, pod: &Value) -> Outcome<Option<Object>> {
     let name = pod["spec"]["nodeName"].as_str().unwrap_or("");
     let Some(kind) = kinds::by_kind("v1", "Node").filter(|_| !name.is_empty()) else { return Ok(None) };
-    let node = get::find(state, kind, None, name).await?;
+    let node = lookup::find(storage, kind, None, name).await?;
     Ok(Some(Object { name: name.to_owned(), uid: node.as_ref().map(|node| meta::uid(&node.object)).unwrap_or_default().to_owned() }))
 }

@@ -13,16 +13,12 @@ use piecework_api::{
 };
 use piecework_json::{Value, json};
 
-use crate::delete_options::DeleteOptions;
+use crate::strategy::KindStrategy;
 
 const ORPHAN: &str = "orphan";
 const FOREGROUND: &str = "foregroundDeletion";
 /// Longest grace period that is honoured, in seconds: beyond it, times leave the range that clients can print.
 pub const MAX_GRACE_SECONDS: i64 = 100 * 365 * 24 * 3600;
-
-/// The warning for Jobs deleted without a policy (spec/api.md 6.6, point 3).
-const ORPHANED_BY_DEFAULT: &str = "child pods are preserved by default when jobs are deleted; set propagationPolicy=Background to remove them or set \
-                                   propagationPolicy=Orphan to suppress this warning";
 
 /// Outcome of a DELETE for one object.
 #[derive(Debug, Clone, PartialEq)]
@@ -64,7 +60,8 @@ pub(crate) fn plan(kind: &Kind, object: &Value, options: &DeleteOptions, now: Ti
 
 /// Whether nothing holds an object that is being deleted any more: no finalizer and no running grace period.
 pub(crate) fn complete(kind: &Kind, object: &Value) -> bool {
-    let namespace_held = kind.kind == "Namespace" && object["spec"]["finalizers"].as_array().is_some_and(|list| !list.is_empty());
+    let namespace_held =
+        KindStrategy::for_kind(kind).is_namespace && object["spec"]["finalizers"].as_array().is_some_and(|list| !list.is_empty());
     meta::deleting(object)
         && meta::finalizers(object).is_empty()
         && object["metadata"]["deletionGracePeriodSeconds"].as_i64().unwrap_or(0) == 0
@@ -98,7 +95,7 @@ fn mark(kind: &Kind, object: &mut Value, now: Timestamp, grace: i64) {
     let generation = object["metadata"]["generation"].as_i64();
     let metadata = &mut object["metadata"];
     metadata["deletionTimestamp"] = Value::from(strategy::time(at));
-    if kind.kind == "Namespace" {
+    if KindStrategy::for_kind(kind).is_namespace {
         object["status"]["phase"] = json!("Terminating");
         return;
     }
@@ -123,8 +120,9 @@ fn shorten(object: &mut Value, asked: Option<i64>, now: Timestamp) {
 }
 
 fn set_policy_finalizer(kind: &Kind, object: &mut Value, options: &DeleteOptions) -> Vec<String> {
-    // The garbage collector does not look after Events, so nobody would take the finalizer away.
-    if kind.kind == "Event" {
+    let kind_strategy = KindStrategy::for_kind(kind);
+    // Only the garbage collector would remove the finalizer.
+    if !kind_strategy.garbage_collected {
         return Vec::new();
     }
     let mut finalizers: Vec<String> = meta::finalizers(object).into_iter().map(str::to_owned).collect();
@@ -136,8 +134,8 @@ fn set_policy_finalizer(kind: &Kind, object: &mut Value, options: &DeleteOptions
         // A finalizer that is already there decides.
         None if finalizers.iter().any(|f| f == ORPHAN || f == FOREGROUND) => return warnings,
         None => {
-            if kind.kind == "Job" && kind.default_propagation == Propagation::Orphan {
-                warnings.push(ORPHANED_BY_DEFAULT.to_owned());
+            if kind.default_propagation == Propagation::Orphan {
+                warnings.extend(kind_strategy.default_orphan_warning.map(str::to_owned));
             }
             kind.default_propagation
         }
@@ -161,6 +159,19 @@ fn set_policy_finalizer(kind: &Kind, object: &mut Value, options: &DeleteOptions
     warnings
 }
 
+#[derive(Debug, Clone, Default)]
+pub(crate) struct DeleteOptions {
+    pub(crate) grace_period_seconds: Option<i64>,
+    pub(crate) propagation: Option<Propagation>,
+    /// The old form: true is Orphan, false Background.
+    pub(crate) orphan_dependents: Option<bool>,
+    pub(crate) uid: Option<String>,
+    pub(crate) resource_version: Option<String>,
+    pub(crate) dry_run: bool,
+}
+
+/// Objects of a collection that are deleted at the same time, and so share a sync.
+pub const DELETIONS_AT_ONCE: usize = 32;
+
 #[cfg(test)]
-#[path = "deletion_tests.rs"]
 mod tests;

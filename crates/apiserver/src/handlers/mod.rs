@@ -1,0 +1,53 @@
+//! One handler per verb and endpoint.
+//!
+//! A handler decodes an authorized request, calls the registry, storage or a node agent, and
+//! encodes the response.
+
+mod create;
+mod delete;
+mod delete_options;
+mod get;
+mod list;
+pub(crate) mod non_resource;
+mod patch;
+mod reviews;
+pub(crate) mod router;
+pub(crate) mod subresources;
+mod update;
+mod watch;
+mod websocket;
+mod write_options;
+
+use std::sync::{Arc, OnceLock};
+
+use self::{non_resource::discovery::Documents, subresources::node_client::NodeAgents};
+use crate::{
+    authn::Authenticator, authz::Authorizer, cluster_info::ClusterInfo, flow_control::Throttle, metrics::Metrics, random::Identifiers,
+    registry::Registry, request::RequestInfo, storage::Storage,
+};
+
+/// Renders the metrics of other components of this process in the Prometheus text format.
+pub(crate) type MetricsText = Arc<dyn Fn() -> String + Send + Sync>;
+
+/// The state that handlers own, and the lower layers that they call.
+pub(crate) struct HandlerState {
+    pub(crate) storage: Arc<Storage>,
+    pub(crate) registry: Arc<Registry>,
+    /// Serves TokenReviews and TokenRequests.
+    pub(crate) authenticator: Arc<Authenticator>,
+    /// Serves access reviews, and checks the permissions that depend on stored state.
+    pub(crate) authorizer: Arc<Authorizer>,
+    pub(crate) identifiers: Arc<Identifiers>,
+    pub(crate) cluster: Arc<ClusterInfo>,
+    pub(crate) documents: Documents,
+    pub(crate) node_agents: NodeAgents,
+    pub(crate) metrics: Arc<Metrics>,
+    pub(crate) more_metrics: OnceLock<MetricsText>,
+}
+
+/// The arguments that every handler receives.
+pub(crate) struct Exchange<'a> {
+    pub(crate) state: &'a HandlerState,
+    pub(crate) request: &'a RequestInfo,
+    pub(crate) throttle: Throttle<'a>,
+}

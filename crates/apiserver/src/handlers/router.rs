@@ -1,0 +1,146 @@
+//! Routes an authorized request to the handler for its target and verb.
+
+use axum::body::Body;
+use http::{Response, StatusCode};
+use piecework_api::status::Status;
+
+use super::{
+    Exchange, create, delete, get, list,
+    non_resource::{discovery, health, openapi, openid, version},
+    patch, reviews,
+    subresources::{binding, eviction, log, proxy, streams, token_request},
+    update, watch,
+};
+use crate::{
+    codec::{body, response},
+    error::{Failure, Outcome},
+    request::{
+        path::{ResourcePath, Target},
+        route::Asked,
+        subresource::Part,
+        verb::Verb,
+    },
+    storage::capacity,
+};
+
+pub(crate) async fn route(exchange: &Exchange<'_>, asked: &Asked, body: Body) -> Outcome<Response<Body>> {
+    let Asked { method, uri, target, verb } = asked;
+    let (path, verb) = (uri.path(), *verb);
+    if let Some(resource) = asked.passed_on() {
+        return proxy::proxy(exchange, resource, (method, uri), body).await;
+    }
+    body::expected(&exchange.request.headers, &body)?;
+    match target {
+        Target::Resource(resource) => return resource_request(exchange, resource, verb, body).await,
+        Target::CreateOnly { resource, namespace } => {
+            if verb != Verb::Create {
+                return Err(method_not_allowed(verb, resource.plural));
+            }
+            return Ok(reviews::create(exchange, resource, namespace.as_deref(), body).await?.into_response(&exchange.request.headers));
+        }
+        Target::Unknown => return Err(discovery::nothing_at(path)),
+        _ if verb != Verb::Get => return Err(method_not_allowed(verb, path)),
+        _ => {}
+    }
+    if matches!(target, Target::OpenApiV2 | Target::OpenApiV3(_)) {
+        exchange.throttle.sit_to_read().await?;
+    }
+    let headers = &exchange.request.headers;
+    match target {
+        Target::Root => Ok(response::json(StatusCode::OK, &discovery::paths())),
+        Target::Version => Ok(response::json(StatusCode::OK, &version::document())),
+        Target::Health { endpoint, check } => {
+            health::answer(endpoint, check.as_deref(), &exchange.request.query, exchange.state.storage.store.as_ref()).await
+        }
+        Target::Metrics => {
+            let revision = exchange.state.storage.store.revision().await.ok();
+            let mut text = exchange.state.metrics.text(revision)
+                + &exchange.state.storage.store.metrics()
+                + &capacity::metrics(&exchange.state.storage);
+            if let Some(more) = exchange.state.more_metrics.get() {
+                text.push_str(&more());
+            }
+            Ok(response::with_type(StatusCode::OK, "text/plain; version=0.0.4; charset=utf-8", text.into()))
+        }
+        Target::CoreVersions => exchange.state.documents.core(headers),
+        Target::Groups => exchange.state.documents.groups(headers),
+        Target::Group(group) => discovery::group(group),
+        Target::Resources { group, version } => discovery::resources(group, version),
+        Target::OpenApiV2 => openapi::v2(headers),
+        Target::OpenApiV3Index => Ok(openapi::v3_index(headers)),
+        Target::OpenApiV3(document) => openapi::v3(document, headers, &exchange.request.query),
+        Target::OpenIdConfiguration => Ok(openid::configuration(&exchange.state.cluster.advertise)),
+        Target::OpenIdKeys => Ok(openid::keys(&exchange.state.authenticator.token_key)),
+        Target::Resource(_) | Target::CreateOnly { .. } | Target::Unknown => Err(Failure::PageNotFound),
+    }
+}
+
+fn method_not_allowed(verb: Verb, what: &str) -> Failure {
+    Status::failure(405, "MethodNotAllowed", format!("{} is not supported on {what:?}", verb.name())).into()
+}
+
+/// Handles a write to a kind that never has objects. Only requests that would create one are 405.
+/// The others behave as for any absent object: clients that clean up, such as `helm uninstall`,
+/// tolerate no error but 404.
+async fn write_empty_kind(exchange: &Exchange<'_>, path: &ResourcePath, verb: Verb, body: Body) -> Outcome<Response<Body>> {
+    let status = match (verb, path.name.as_deref()) {
+        (Verb::DeleteCollection, _) => return delete::delete_collection(exchange, path, body).await,
+        (Verb::Patch, Some(_)) if body::media_type(&exchange.request.headers) == patch::APPLY => {
+            Status::method_not_allowed("create", path.kind)
+        }
+        (Verb::Delete | Verb::Patch | Verb::Update, Some(name)) => Status::not_found(path.kind, name),
+        _ => Status::method_not_allowed(verb.name(), path.kind),
+    };
+    Err(status.into())
+}
+
+async fn resource_request(exchange: &Exchange<'_>, path: &ResourcePath, verb: Verb, body: Body) -> Outcome<Response<Body>> {
+    let kind = path.kind;
+    let not_allowed = || Err(Status::method_not_allowed(verb.name(), kind).into());
+    if path.subresource.is_none() && !kind.verbs.contains(&verb.name()) {
+        return if kind.is_always_empty() { write_empty_kind(exchange, path, verb, body).await } else { not_allowed() };
+    }
+    let Some(name) = path.name.as_deref() else {
+        return match verb {
+            Verb::Watch => watch::watch(exchange, path).await,
+            Verb::List => list::list(exchange, path).await,
+            Verb::Create => {
+                Ok(create::create(exchange, kind, path.namespace.as_deref(), body).await?.into_response(&exchange.request.headers))
+            }
+            Verb::DeleteCollection => delete::delete_collection(exchange, path, body).await,
+            _ => not_allowed(),
+        };
+    };
+    if verb == Verb::Watch {
+        return watch::watch(exchange, path).await;
+    }
+    let answer = match path.subresource.as_deref() {
+        Some("log") if verb == Verb::Get => {
+            return log::log(exchange, kind, path.namespace.as_deref().unwrap_or_default(), name).await;
+        }
+        Some(what @ ("attach" | "exec" | "portforward")) if matches!(verb, Verb::Get | Verb::Create) => {
+            let namespace = path.namespace.as_deref().unwrap_or_default();
+            return streams::connect(exchange, kind, namespace, name, what).await;
+        }
+        Some("binding") if verb == Verb::Create => {
+            binding::bind(exchange, path.namespace.as_deref().unwrap_or_default(), Some(name), body).await?
+        }
+        Some("eviction") if verb == Verb::Create => {
+            eviction::evict(exchange, path.namespace.as_deref().unwrap_or_default(), name, body).await?
+        }
+        Some("token") if verb == Verb::Create => {
+            token_request::create(exchange, kind, path.namespace.as_deref().unwrap_or_default(), name, body).await?
+        }
+        subresource => {
+            let Some(part) = Part::of(subresource) else { return not_allowed() };
+            match verb {
+                Verb::Get if part != Part::Finalize => get::get(exchange, path, name).await?,
+                Verb::Update => update::put(exchange, path, name, part, body).await?,
+                Verb::Patch if part != Part::Finalize => patch::patch(exchange, path, name, part, body).await?,
+                Verb::Delete if part == Part::Main => delete::delete(exchange, path, name, body).await?,
+                _ => return not_allowed(),
+            }
+        }
+    };
+    Ok(answer.into_response(&exchange.request.headers))
+}

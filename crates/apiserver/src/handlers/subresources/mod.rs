@@ -1,0 +1,9 @@
+//! Subresources with their own handlers, such as `pods/log` and `serviceaccounts/token`.
+
+pub(crate) mod binding;
+pub(crate) mod eviction;
+pub(crate) mod log;
+pub(crate) mod node_client;
+pub(crate) mod proxy;
+pub(crate) mod streams;
+pub(crate) mod token_request;

@@ -1,0 +1,59 @@
+//! The description of a request that all layers share. It holds no server state.
+
+pub(crate) mod connection;
+pub(crate) mod path;
+pub(crate) mod query;
+pub(crate) mod route;
+pub(crate) mod shutdown;
+pub(crate) mod subresource;
+pub(crate) mod verb;
+
+use std::{net::SocketAddr, sync::Arc};
+
+use axum::body::Body;
+use http::HeaderMap;
+use hyper::upgrade::OnUpgrade;
+
+use self::{
+    connection::Connection,
+    query::Query,
+    shutdown::{Stop, until},
+};
+use crate::identity::Identity;
+
+/// The head of a request, its caller and its connection.
+#[derive(Default)]
+pub(crate) struct RequestInfo {
+    /// The effective identity, after impersonation. Empty until authentication has run.
+    pub(crate) caller: Arc<Identity>,
+    /// The authenticated identity, if it impersonates `caller`.
+    pub(crate) impersonator: Option<Arc<Identity>>,
+    /// The reason the authorizer gave for allowing the request. `None` unless it was allowed.
+    pub(crate) reason: Option<String>,
+    pub(crate) headers: HeaderMap,
+    pub(crate) query: Query,
+    pub(crate) stop: Option<Stop>,
+    /// Takes over the connection for a streaming protocol. HTTP/1.1 only.
+    pub(crate) upgrade: Option<OnUpgrade>,
+    /// `None` for in-process clients.
+    pub(crate) peer: Option<SocketAddr>,
+    pub(crate) connection: Option<Connection>,
+}
+
+impl RequestInfo {
+    /// Aborts a streaming body at server shutdown, so that it cannot delay the exit.
+    pub(crate) fn until_stopped(&self, body: Body) -> Body {
+        until(self.stop.clone(), body)
+    }
+}
+
+/// What the server itself knows of where a request comes from; nothing that the request says. But for the caller, all of it is None for a
+/// request of this process.
+#[derive(Clone, Default)]
+pub(crate) struct Origin {
+    /// Whom the connection's certificate names, or this process vouches for.
+    pub(crate) caller: Option<Arc<Identity>>,
+    pub(crate) peer: Option<SocketAddr>,
+    pub(crate) connection: Option<Connection>,
+    pub(crate) stop: Option<Stop>,
+}

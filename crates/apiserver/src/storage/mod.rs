@@ -1,0 +1,71 @@
+//! Kubernetes objects on top of the key-value store: keys, encoding, caching, scans and limits.
+
+pub(crate) mod cache;
+pub(crate) mod capacity;
+mod continue_token;
+pub(crate) mod deletion;
+pub(crate) mod event_expiry;
+pub(crate) mod keys;
+pub(crate) mod list_item;
+pub(crate) mod list_options;
+pub(crate) mod lookup;
+pub(crate) mod object_json;
+mod prefilter;
+pub(crate) mod raw_deletion;
+mod removal_times;
+pub(crate) mod revisions;
+pub(crate) mod scan;
+
+use std::sync::{Arc, OnceLock};
+
+use jiff::Timestamp;
+use piecework_api::strategy;
+use piecework_store::{Revision, Store};
+use tokio::sync::Semaphore;
+
+use self::{cache::DecodedObjects, capacity::MemoryLimit, removal_times::RemovalTimes};
+use crate::{clock::Clock, error::Outcome};
+
+/// The store and the state derived from it.
+pub(crate) struct Storage {
+    pub(crate) store: Arc<dyn Store>,
+    pub(crate) clock: Clock,
+    pub(crate) decoded: DecodedObjects,
+    /// Overrides the default limit on stored bytes.
+    pub(crate) store_limit: OnceLock<usize>,
+    pub(crate) memory_limit: OnceLock<MemoryLimit>,
+    /// The store revision at startup. Older entries may lack this version's defaults.
+    began_at: Revision,
+    removal_times: RemovalTimes,
+    /// Bounds the reads that wait for a future revision.
+    revision_waiters: Semaphore,
+}
+
+impl Storage {
+    pub(crate) async fn open(store: Arc<dyn Store>, clock: Clock) -> Outcome<Self> {
+        Ok(Storage {
+            began_at: store.revision().await?,
+            store,
+            clock,
+            decoded: DecodedObjects::default(),
+            store_limit: OnceLock::new(),
+            memory_limit: OnceLock::new(),
+            removal_times: RemovalTimes::default(),
+            revision_waiters: Semaphore::new(revisions::WAITING_FOR_REVISIONS),
+        })
+    }
+
+    pub(crate) fn now(&self) -> Timestamp {
+        (self.clock)()
+    }
+
+    /// Returns the current time in the format of object timestamps.
+    pub(crate) fn time(&self) -> String {
+        strategy::time(self.now())
+    }
+
+    /// Returns the time of the removal that was committed at `revision`.
+    pub(crate) fn removed_at(&self, revision: Revision) -> Timestamp {
+        self.removal_times.of(revision, self.now())
+    }
+}
