@@ -8,6 +8,9 @@ use std::{io, path::PathBuf};
 use piecework_api::status::Status;
 use piecework_store::Error as StoreError;
 
+/// When a client should ask again that found no place, in seconds (upstream's).
+pub const FULL_RETRY_SECONDS: u32 = 1;
+
 /// A refused or failed request.
 #[derive(Debug, Clone, thiserror::Error)]
 pub(crate) enum Failure {
@@ -55,9 +58,6 @@ impl From<StoreError> for Failure {
 pub(crate) fn too_old(requested: u64, oldest: u64) -> Status {
     Status::expired(format!("too old resource version: {requested} ({oldest})"))
 }
-
-/// When a client should ask again that found no place, in seconds (upstream's).
-pub const FULL_RETRY_SECONDS: u32 = 1;
 
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {

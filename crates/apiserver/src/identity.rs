@@ -4,6 +4,14 @@ use std::collections::BTreeMap;
 
 use piecework_json::{Value, json};
 
+/// Members may do everything, whatever the rules say: administrators and the components of this program.
+pub(crate) const ALL_POWERFUL: &str = "system:masters";
+
+/// Group of node agents.
+pub(crate) const NODES_GROUP: &str = "system:nodes";
+
+const NODE_USER_PREFIX: &str = "system:node:";
+
 /// User name of callers who show nothing.
 pub(crate) const ANONYMOUS: &str = "system:anonymous";
 
@@ -67,18 +75,10 @@ impl Identity {
     }
 }
 
-/// Members may do everything, whatever the rules say: administrators and the components of this program.
-pub(crate) const ALL_POWERFUL: &str = "system:masters";
-
 /// Whether an identity may do everything.
 pub(crate) fn all_powerful(identity: &Identity) -> bool {
     identity.in_group(ALL_POWERFUL)
 }
-
-/// Group of node agents.
-pub(crate) const NODES_GROUP: &str = "system:nodes";
-
-const NODE_USER_PREFIX: &str = "system:node:";
 
 /// The node behind an identity, if it is a node agent's.
 pub(crate) fn node_name(identity: &Identity) -> Option<&str> {

@@ -12,6 +12,11 @@ use crate::{
     storage::{cache::Decoded, lookup},
 };
 
+/// The ServiceAccount of Pods that name none.
+pub(crate) const ACCOUNT: &str = "default";
+
+pub(crate) const ROOT_CA: &str = "kube-root-ca.crt";
+
 /// Rejects a Pod whose ServiceAccount does not exist. A missing `default` account is reported
 /// to the caller instead: it is briefly absent in a new namespace or after being deleted.
 pub(super) async fn complete(review: &Review<'_>, pod: &mut Value) -> Outcome<NamespaceDefaults> {
@@ -47,8 +52,3 @@ pub(super) async fn complete(review: &Review<'_>, pod: &mut Value) -> Outcome<Na
     }
     Ok(defaults)
 }
-
-/// The ServiceAccount of Pods that name none.
-pub(crate) const ACCOUNT: &str = "default";
-
-pub(crate) const ROOT_CA: &str = "kube-root-ca.crt";

@@ -105,6 +105,14 @@ fn invalid(name: &str, error: FieldError) -> Failure {
     Status::invalid_of("authentication.k8s.io", "TokenRequest", name, vec![error]).into()
 }
 
+/// The kinds that `spec.boundObjectRef` may name.
+#[derive(PartialEq, Eq)]
+enum BoundKind {
+    Node,
+    Pod,
+    Secret,
+}
+
 /// Fills in the object that the token is to live and die with.
 async fn bind(exchange: &Exchange<'_>, accounts: &Kind, account: &str, spec: &Value, private: &mut Kubernetes) -> Outcome<()> {
     let (state, reference) = (exchange.state, &spec["boundObjectRef"]);
@@ -112,15 +120,16 @@ async fn bind(exchange: &Exchange<'_>, accounts: &Kind, account: &str, spec: &Va
     let text = |field: &str| reference[field].as_str().unwrap_or("");
     let (kind, name, uid) = (text("kind"), text("name"), text("uid"));
     let (group, version) = text("apiVersion").split_once('/').unwrap_or(("", text("apiVersion")));
-    let place = match kind {
-        "Pod" | "Secret" if group.is_empty() => Some(namespace.as_str()),
-        "Node" if group.is_empty() => None,
+    let bound_kind = match (group, kind) {
+        ("", "Node") => BoundKind::Node,
+        ("", "Pod") => BoundKind::Pod,
+        ("", "Secret") => BoundKind::Secret,
         _ => return Err(Status::bad_request(format!("cannot bind token to object of type {group}/{version}, Kind={kind}")).into()),
     };
     let Some(kind) = kinds::by_kind("v1", kind) else { return Err(Status::internal(format!("{kind} is not served")).into()) };
-    let found = lookup::stored(&state.storage, kind, place, name).await?;
+    let found = lookup::stored(&state.storage, kind, kind.namespaced().then_some(namespace.as_str()), name).await?;
     let object = &found.object;
-    if kind.kind == "Pod" && object["spec"]["serviceAccountName"].as_str().unwrap_or("") != account {
+    if bound_kind == BoundKind::Pod && object["spec"]["serviceAccountName"].as_str().unwrap_or("") != account {
         let why = format!("cannot bind token for serviceaccount {account:?} to pod running with different serviceaccount name.");
         return Err(Status::bad_request(why).into());
     }
@@ -132,14 +141,14 @@ async fn bind(exchange: &Exchange<'_>, accounts: &Kind, account: &str, spec: &Va
         return Err(Status::conflict(&Kind { plural: kind.kind, ..*kind }, name, &why).into());
     }
     let bound = Object { name: name.to_owned(), uid: meta::uid(object).to_owned() };
-    match kind.kind {
-        "Pod" => {
+    match bound_kind {
+        BoundKind::Pod => {
             nodes::may_bind_token(&exchange.request.caller, accounts, account, object, &spec["audiences"])?;
             private.node = node_of(&state.storage, object).await?;
             private.pod = Some(bound);
         }
-        "Node" => private.node = Some(bound),
-        _ => private.secret = Some(bound),
+        BoundKind::Node => private.node = Some(bound),
+        BoundKind::Secret => private.secret = Some(bound),
     }
     Ok(())
 }

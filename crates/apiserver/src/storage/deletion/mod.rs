@@ -15,6 +15,20 @@ use piecework_json::{Value, json};
 
 use crate::strategy::KindStrategy;
 
+/// Objects of a collection that are deleted at the same time, and so share a sync.
+pub const DELETIONS_AT_ONCE: usize = 32;
+
+#[derive(Debug, Clone, Default)]
+pub(crate) struct DeleteOptions {
+    pub(crate) grace_period_seconds: Option<i64>,
+    pub(crate) propagation: Option<Propagation>,
+    /// The old form: true is Orphan, false Background.
+    pub(crate) orphan_dependents: Option<bool>,
+    pub(crate) uid: Option<String>,
+    pub(crate) resource_version: Option<String>,
+    pub(crate) dry_run: bool,
+}
+
 const ORPHAN: &str = "orphan";
 const FOREGROUND: &str = "foregroundDeletion";
 /// Longest grace period that is honoured, in seconds: beyond it, times leave the range that clients can print.
@@ -158,20 +172,6 @@ fn set_policy_finalizer(kind: &Kind, object: &mut Value, options: &DeleteOptions
     }
     warnings
 }
-
-#[derive(Debug, Clone, Default)]
-pub(crate) struct DeleteOptions {
-    pub(crate) grace_period_seconds: Option<i64>,
-    pub(crate) propagation: Option<Propagation>,
-    /// The old form: true is Orphan, false Background.
-    pub(crate) orphan_dependents: Option<bool>,
-    pub(crate) uid: Option<String>,
-    pub(crate) resource_version: Option<String>,
-    pub(crate) dry_run: bool,
-}
-
-/// Objects of a collection that are deleted at the same time, and so share a sync.
-pub const DELETIONS_AT_ONCE: usize = 32;
 
 #[cfg(test)]
 mod tests;
