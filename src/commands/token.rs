@@ -12,8 +12,8 @@ use anyhow::{Context, bail};
 use jiff::SignedDuration;
 use k8s_openapi::api::core::v1::Secret;
 use kube::api::PostParams;
-use piecework_client::Api;
 use piecework_api::bootstrap_token::{self, ID_LENGTH, NAMESPACE, SECRET_LENGTH, Token};
+use piecework_client::Api;
 use piecework_client::clock::{Clock, SystemClock};
 
 use super::verbs;

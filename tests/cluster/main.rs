@@ -28,8 +28,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use libtest_mimic::{Arguments, Trial};
 use piecework_harness::{Requirement, guard};
-use topology::Sites;
 use tokio::{runtime::Runtime, sync::watch};
+use topology::Sites;
 
 /// Schedules of every test run; `make test-cluster` runs fifty.
 const SCHEDULES: u64 = 6;

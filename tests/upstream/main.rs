@@ -6,10 +6,9 @@
 #![allow(clippy::unwrap_used)]
 
 mod agent;
-mod creates;
-mod updates;
 mod client_tools;
 mod control_plane;
+mod creates;
 mod cron_job_controller;
 mod difference;
 #[path = "../fixture/etcd_certificates.rs"]
@@ -27,6 +26,7 @@ mod kubernetes;
 #[path = "../fixture/network.rs"]
 #[allow(dead_code)]
 mod network;
+mod updates;
 mod variants;
 
 use std::path::Path;

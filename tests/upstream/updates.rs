@@ -9,8 +9,8 @@ use kube::Client;
 use serde_json::{Value, json};
 
 use crate::{
-    creates::{Answer, REQUESTS_AT_ONCE, judge, lines_of, send, variants},
     client,
+    creates::{Answer, REQUESTS_AT_ONCE, judge, lines_of, send, variants},
     fixture::Server,
     kubernetes::Kubernetes,
     variants::Variant,

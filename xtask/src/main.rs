@@ -3,13 +3,13 @@
 //! In: a subcommand with its arguments. Out: files in the checkout, or a report. Never: a part of the shipped binary, or a step of a build.
 
 mod crash;
+mod extra_field_numbers;
+mod field_numbers;
 mod fuzz;
 mod mutants;
-mod extra_field_numbers;
 mod protos;
 mod prune;
 mod sim;
-mod field_numbers;
 mod zero_values;
 
 use std::path::PathBuf;

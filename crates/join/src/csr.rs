@@ -14,8 +14,8 @@ use kube::{
     Client,
     api::{PostParams, WatchEvent, WatchParams},
 };
-use piecework_client::Api;
 use piecework_api::certificates::{NODE_CLIENT, NODE_SERVING, NODE_USER_PREFIX, NODES};
+use piecework_client::Api;
 use rcgen::{CertificateParams, DistinguishedName, DnType, KeyPair, PKCS_ECDSA_P256_SHA256};
 
 use crate::{Error, connection, identity::Identity, limits};

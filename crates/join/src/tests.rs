@@ -15,12 +15,10 @@ use k8s_openapi::api::{
     certificates::v1::CertificateSigningRequest,
     core::v1::{Node, Secret},
 };
-use kube::{
-    api::{DeleteParams, ListParams, PostParams},
-};
-use piecework_client::Api;
+use kube::api::{DeleteParams, ListParams, PostParams};
 use piecework_api::{bootstrap_token, certificates::Request};
 use piecework_apiserver::{ApiServer, Identity, pki::Pki};
+use piecework_client::Api;
 use piecework_client::clock::SystemClock;
 use piecework_controllers::certificates::{Authority, SignError};
 use piecework_store::{EmbeddedOptions, EmbeddedStore};

@@ -73,8 +73,8 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{Node, Pod};
-use piecework_client::Api;
 use kube::api::ListParams;
+use piecework_client::Api;
 use piecework_client::clock::Clock;
 use piecework_client::informer::Informer;
 use piecework_runtime::Runtime;

@@ -12,10 +12,10 @@ pub mod corpus;
 pub mod memory;
 pub mod mutation;
 mod objects;
+mod parsers;
 mod patches;
 #[cfg(feature = "server")]
 mod requests;
-mod parsers;
 
 /// One decoder.
 #[derive(Clone, Copy)]
@@ -86,9 +86,21 @@ pub fn targets() -> Vec<Target> {
             words: patches::FIELD_PATH_WORDS,
             copies: false,
         },
-        Target { name: "selectors", run: parsers::selectors, seeds: parsers::selector_seeds, words: parsers::SELECTOR_WORDS, copies: false },
+        Target {
+            name: "selectors",
+            run: parsers::selectors,
+            seeds: parsers::selector_seeds,
+            words: parsers::SELECTOR_WORDS,
+            copies: false,
+        },
         Target { name: "cron", run: parsers::cron, seeds: parsers::cron_seeds, words: parsers::CRON_WORDS, copies: false },
-        Target { name: "quantities", run: parsers::quantities, seeds: parsers::quantity_seeds, words: parsers::QUANTITY_WORDS, copies: false },
+        Target {
+            name: "quantities",
+            run: parsers::quantities,
+            seeds: parsers::quantity_seeds,
+            words: parsers::QUANTITY_WORDS,
+            copies: false,
+        },
     ];
     #[cfg(feature = "server")]
     targets.extend([

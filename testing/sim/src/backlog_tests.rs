@@ -7,9 +7,7 @@
 use std::sync::Arc;
 
 use k8s_openapi::api::{batch::v1::Job, core::v1::Pod};
-use kube::{
-    api::{ListParams, PostParams},
-};
+use kube::api::{ListParams, PostParams};
 use piecework_client::Api;
 use piecework_client::patch::{Patch, patch_status};
 use piecework_codec::Codec;
@@ -18,9 +16,9 @@ use serde_json::json;
 
 use crate::{
     clock::SimulatedClock,
+    cluster::{Component, House},
     faults::Faults,
     fixture::Fixture,
-    cluster::{Component, House},
     journal::Journal,
     network::Wire,
 };
@@ -46,7 +44,9 @@ fn six_hundred_ends_are_counted_in_parts() {
         let mut stored = async || {
             let batch = changes.recv().await.unwrap().unwrap();
             let versions = batch.iter().filter_map(|change| change.entry.as_ref());
-            versions.map(|entry| Job::from_json(str::from_utf8(&entry.value).unwrap()).unwrap().status.unwrap_or_default()).collect::<Vec<_>>()
+            versions
+                .map(|entry| Job::from_json(str::from_utf8(&entry.value).unwrap()).unwrap().status.unwrap_or_default())
+                .collect::<Vec<_>>()
         };
         while !stored().await.iter().any(|status| status.active == Some(600)) {}
 

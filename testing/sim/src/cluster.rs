@@ -20,8 +20,8 @@ use crate::{
     disk::Disk,
     fixture::Fixture,
     host::Machine,
-    random::Random,
     network::{Link, Wire},
+    random::Random,
 };
 
 /// Pods that a node takes at a time: few enough that some wait in some seeds.

@@ -5,18 +5,18 @@
 
 pub mod audit;
 mod clock;
+mod cluster;
 mod disk;
 pub mod faults;
 pub mod fixture;
-mod cluster;
+mod host;
 mod journal;
 pub mod linearizability;
-mod host;
+mod network;
 pub mod random;
 pub mod search;
 mod simulation;
 mod users;
-mod network;
 mod workload;
 
 #[cfg(test)]

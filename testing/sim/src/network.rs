@@ -29,8 +29,8 @@ use tower::{BoxError, ServiceExt};
 
 use crate::{
     clock::SimulatedClock,
-    faults::{Faults, Kind, Shape},
     cluster::Component,
+    faults::{Faults, Kind, Shape},
     journal::Journal,
     random::Random,
 };

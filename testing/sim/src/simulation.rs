@@ -15,12 +15,12 @@ use tokio::{
 use crate::{
     audit::{Audit, Violation, broken},
     clock::SimulatedClock,
+    cluster::{Component, House},
     faults::{Faults, Kind},
     fixture::Fixture,
-    cluster::{Component, House},
     journal::Journal,
-    users::Users,
     network::Wire,
+    users::Users,
     workload::{Action, PodChange, Workload},
 };
 

@@ -98,7 +98,8 @@ mod tests {
 
     fn pod(cpu: &str, memory: &str, phase: &str) -> Pod {
         let requests = json!({"requests": {"cpu": cpu, "memory": memory}});
-        piecework_codec::from_value(json!({"spec": {"containers": [{"name": "c", "resources": requests}]}, "status": {"phase": phase}})).unwrap()
+        piecework_codec::from_value(json!({"spec": {"containers": [{"name": "c", "resources": requests}]}, "status": {"phase": phase}}))
+            .unwrap()
     }
 
     #[test]

@@ -8,8 +8,8 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{Node, NodeSpec};
-use piecework_client::Api;
 use kube::api::ListParams;
+use piecework_client::Api;
 use piecework_client::backoff::{Backoff, RetryLimits};
 use piecework_client::error_log::plain;
 use piecework_client::patch::{Patch, is_transient, patch};
@@ -171,8 +171,10 @@ mod tests {
     fn node(name: &str, range: Value, address: &str) -> Arc<Node> {
         let addresses = json!([{"type": "Hostname", "address": name}, {"type": "InternalIP", "address": address}]);
         Arc::new(
-            piecework_codec::from_value(json!({"metadata": {"name": name}, "spec": {"podCIDR": range}, "status": {"addresses": addresses}}))
-                .unwrap(),
+            piecework_codec::from_value(
+                json!({"metadata": {"name": name}, "spec": {"podCIDR": range}, "status": {"addresses": addresses}}),
+            )
+            .unwrap(),
         )
     }
 

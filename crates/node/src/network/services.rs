@@ -192,7 +192,8 @@ pub mod tests {
     pub fn from_json(services: &[Value], slices: &[Value]) -> Services {
         let services: Vec<Arc<v1::Service>> =
             services.iter().map(|value| Arc::new(piecework_codec::from_value(value.clone()).unwrap())).collect();
-        let slices: Vec<Arc<EndpointSlice>> = slices.iter().map(|value| Arc::new(piecework_codec::from_value(value.clone()).unwrap())).collect();
+        let slices: Vec<Arc<EndpointSlice>> =
+            slices.iter().map(|value| Arc::new(piecework_codec::from_value(value.clone()).unwrap())).collect();
         join(&services, &slices, NODE)
     }
 

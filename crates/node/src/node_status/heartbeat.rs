@@ -8,8 +8,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use k8s_openapi::api::core::v1::Node;
-use piecework_client::Api;
 use kube::api::PostParams;
+use piecework_client::Api;
 use piecework_client::backoff::{Backoff, RetryLimits};
 use piecework_client::clock::Clock;
 use piecework_client::error_log::plain;

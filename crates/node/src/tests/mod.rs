@@ -8,10 +8,10 @@ use std::sync::Arc;
 
 use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::{ConfigMap, Event, Node, PersistentVolume, PersistentVolumeClaim, Pod, Secret};
-use piecework_client::Api;
 use kube::api::{DeleteParams, ListParams, LogParams, Patch, PatchParams, PostParams};
 use piecework_apiserver::pki::Pki;
 use piecework_apiserver::{ApiServer, Identity};
+use piecework_client::Api;
 use piecework_client::clock::{Clock, SystemClock};
 use piecework_client::informer::{Cache, Delta, Informer};
 use piecework_images::ImageStore;

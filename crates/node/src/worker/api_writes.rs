@@ -4,8 +4,8 @@
 //! name).
 
 use k8s_openapi::api::core::v1::{Pod, PodStatus};
-use piecework_client::Api;
 use kube::api::{DeleteParams, Preconditions};
+use piecework_client::Api;
 use piecework_client::metadata_only;
 use piecework_client::patch::Patch;
 

@@ -5,8 +5,8 @@
 //! is read now.
 
 use k8s_openapi::api::core::v1::{Node, Pod};
-use piecework_client::Api;
 use piecework_api::affinity;
+use piecework_client::Api;
 
 use crate::context::Context;
 use crate::pod::observed::Refused;

@@ -5,7 +5,8 @@ use super::*;
 use serde_json::{Value, json};
 
 fn service(spec: Value) -> Service {
-    piecework_codec::from_value(json!({"metadata": {"name": "web", "namespace": "n", "uid": "S", "labels": {"a": "b"}}, "spec": spec})).unwrap()
+    piecework_codec::from_value(json!({"metadata": {"name": "web", "namespace": "n", "uid": "S", "labels": {"a": "b"}}, "spec": spec}))
+        .unwrap()
 }
 
 fn http(extra: Value) -> Service {

@@ -15,7 +15,8 @@ fn node(name: &str, ready: &str, taints: Value) -> Arc<Node> {
     let status =
         if ready.is_empty() { json!({}) } else { json!({"conditions": [condition("Ready", ready), condition("MemoryPressure", "False")]}) };
     Arc::new(
-        piecework_codec::from_value(json!({"metadata": {"name": name, "uid": name}, "spec": {"taints": taints}, "status": status})).unwrap(),
+        piecework_codec::from_value(json!({"metadata": {"name": name, "uid": name}, "spec": {"taints": taints}, "status": status}))
+            .unwrap(),
     )
 }
 

@@ -126,8 +126,10 @@ fn the_node_of_a_pod_has_a_volume_for_it() {
         let spec =
             json!({"storageClassName": "disks", "capacity": {"storage": size}, "nodeAffinity": {"required": {"nodeSelectorTerms": here}}});
         Arc::new(
-            piecework_codec::from_value(json!({"metadata": {"name": format!("on-{node}")}, "spec": spec, "status": {"phase": "Available"}}))
-                .unwrap(),
+            piecework_codec::from_value(
+                json!({"metadata": {"name": format!("on-{node}")}, "spec": spec, "status": {"phase": "Available"}}),
+            )
+            .unwrap(),
         )
     };
     let node = |name: &str| {

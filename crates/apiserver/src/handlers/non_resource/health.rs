@@ -1,0 +1,67 @@
+//! `/healthz`, `/livez`, `/readyz` (spec/api.md 8).
+//!
+//! In: the store. Out: `ok` or what fails. Never: a secret: these paths are open to anyone who reaches the port.
+
+use std::time::Duration;
+
+use axum::body::Body;
+use http::{HeaderValue, Response, StatusCode, header};
+use piecework_store::Store;
+
+use crate::{
+    codec::response,
+    error::{Failure, Outcome},
+    request::query::Query,
+};
+
+/// Names of the checks, in the order they are printed.
+const CHECKS: &[&str] = &["ping", "store"];
+
+/// How long the store may take to answer a check: whoever probes waits for a few seconds at most.
+pub const STORE_PATIENCE: Duration = Duration::from_secs(2);
+
+async fn passes(check: &str, store: &dyn Store) -> bool {
+    match check {
+        "store" => tokio::time::timeout(STORE_PATIENCE, store.revision()).await.is_ok_and(|newest| newest.is_ok()),
+        _ => true,
+    }
+}
+
+pub(crate) async fn answer(endpoint: &str, only: Option<&str>, query: &Query, store: &dyn Store) -> Outcome<Response<Body>> {
+    if let Some(name) = only {
+        let check = CHECKS.iter().find(|check| **check == name).ok_or(Failure::PageNotFound)?;
+        return Ok(if passes(check, store).await {
+            response::text(StatusCode::OK, "ok")
+        } else {
+            response::text(StatusCode::INTERNAL_SERVER_ERROR, "internal server error: reason withheld\n")
+        });
+    }
+    let mut excluded: Vec<&str> = query.all("exclude").collect();
+    excluded.sort_unstable();
+    excluded.dedup();
+    let mut lines = String::new();
+    let mut healthy = true;
+    for check in CHECKS {
+        if excluded.contains(check) {
+            excluded.retain(|name| name != check);
+            lines.push_str(&format!("[+]{check} excluded: ok\n"));
+        } else if passes(check, store).await {
+            lines.push_str(&format!("[+]{check} ok\n"));
+        } else {
+            healthy = false;
+            lines.push_str(&format!("[-]{check} failed: reason withheld\n"));
+        }
+    }
+    if !excluded.is_empty() {
+        let names: Vec<String> = excluded.iter().map(|name| format!("{name:?}")).collect();
+        lines.push_str(&format!("warn: some health checks cannot be excluded: no matches for {}\n", names.join(",")));
+    }
+    if !healthy {
+        return Ok(response::text(StatusCode::INTERNAL_SERVER_ERROR, &format!("{lines}{endpoint} check failed\n")));
+    }
+    let verbose = query.get("verbose").is_some();
+    let body = if verbose { format!("{lines}{endpoint} check passed\n") } else { "ok".to_owned() };
+    let mut response = response::text(StatusCode::OK, &body);
+    response.headers_mut().insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
+    Ok(response)
+}

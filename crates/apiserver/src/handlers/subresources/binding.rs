@@ -1,0 +1,128 @@
+//! `pods/binding` and POST of `bindings` (spec/api.md 6.11).
+//!
+//! In: a Binding. Out: the Pod assigned to a node, once. Never: a Pod moved from one node to another.
+
+use axum::body::Body;
+use piecework_api::{
+    decode::{self, FieldValidation},
+    kinds::{self, Kind},
+    meta,
+    status::{FieldError, Status},
+    validation,
+};
+use piecework_json::{Value, json};
+use piecework_store::{Error as StoreError, Expect, Op, Transaction};
+
+use crate::{
+    admission::topology_labels,
+    codec::{body, response::Answer},
+    error::Outcome,
+    handlers::{Exchange, HandlerState, write_options},
+    registry::{
+        create,
+        update::{self, MAX_WRITE_RETRIES},
+    },
+    storage::keys,
+};
+
+pub(crate) async fn bind(exchange: &Exchange<'_>, namespace: &str, pod: Option<&str>, content: Body) -> Outcome<Answer> {
+    let options = write_options::read(&exchange.request.query, "CreateOptions")?;
+    let bytes = exchange.throttle.read(content).await?;
+    let (binding, _) = body::parse(&exchange.request.headers, &bytes)?;
+    let binding = decode::by_definition("io.k8s.api.core.v1.Binding", binding, FieldValidation::Ignore)?;
+    let Some(kind) = kinds::by_kind("v1", "Pod") else { return Err(crate::error::Failure::PageNotFound) };
+    let name = match (pod, meta::name(&binding)) {
+        (Some(pod), "") => pod,
+        (Some(pod), written) => {
+            create::check_name(written, pod)?;
+            pod
+        }
+        (None, written) => written,
+    };
+    create::check_namespace(kind, Some(namespace), &binding)?;
+    let target = target(name, &binding)?;
+    assign(exchange.state, kind, namespace, name, target, &binding, options.dry_run).await?;
+    let status = piecework_json::to_value(Status::ok(201)).map_err(|error| Status::internal(error.to_string()))?;
+    Ok(Answer::created(status))
+}
+
+fn target<'a>(name: &str, binding: &'a Value) -> Outcome<&'a str> {
+    let target = &binding["target"];
+    let mut errors = Vec::new();
+    if !matches!(target["kind"].as_str(), None | Some("" | "Node")) {
+        errors.push(FieldError::not_supported("target.kind", target["kind"].clone(), &["Node", "<empty>"]));
+    }
+    let node = target["name"].as_str().unwrap_or("");
+    if node.is_empty() {
+        errors.push(FieldError::required("target.name", ""));
+    }
+    if errors.is_empty() { Ok(node) } else { Err(Status::invalid_of("", "Binding", name, errors).into()) }
+}
+
+async fn assign(state: &HandlerState, kind: &Kind, namespace: &str, name: &str, node: &str, binding: &Value, dry_run: bool) -> Outcome<()> {
+    let key = keys::object(kind, Some(namespace), name);
+    // Asked together: with etcd each question is a round trip.
+    let (found, labels) = tokio::join!(state.storage.store.get(&key), topology_labels::of(&state.storage, node));
+    let (mut entry, labels) = (found?.0, labels?);
+    for _ in 0..=MAX_WRITE_RETRIES {
+        let Some(current) = entry else { return Err(Status::not_found(kind, name).into()) };
+        let stored = state.storage.decoded.get(kind, &current)?;
+        let mut pod = stored.object.clone();
+        update::check_uid(kind, name, meta::uid(binding), meta::uid(&pod))?;
+        if let Some(why) = refusal(&pod) {
+            return Err(Status::conflict(kind, name, &why).into());
+        }
+        set_node(&mut pod, node, binding, &state.storage.time());
+        let adds = ["labels", "annotations"].iter().any(|field| binding["metadata"][*field].is_object());
+        let errors = if adds { validation::bound(&pod, &stored.object) } else { Vec::new() };
+        if !errors.is_empty() {
+            return Err(Status::invalid_of("", "Binding", name, errors).into());
+        }
+        topology_labels::copy(&labels, &mut pod);
+        let value = keys::encode(&pod);
+        let value = if adds { keys::within_limit(value, current.value.len())? } else { value };
+        if dry_run {
+            return Ok(());
+        }
+        let op = Op::Put { key: key.as_str().into(), expect: Expect::Revision(current.mod_revision), value: value.clone() };
+        let announced = state.storage.decoded.announce(kind, &value, pod);
+        match state.storage.store.commit(Transaction { ops: vec![op], relaxed: false }).await {
+            Ok(committed) => {
+                announced.stored(&key, committed.revision);
+                return Ok(());
+            }
+            Err(StoreError::Conflict { actual, .. }) => entry = actual,
+            Err(error) => return Err(error.into()),
+        }
+    }
+    Err(Status::object_modified(kind, name).into())
+}
+
+/// Why this Pod cannot be bound.
+fn refusal(pod: &Value) -> Option<String> {
+    let name = meta::name(pod);
+    let assigned = pod["spec"]["nodeName"].as_str().unwrap_or("");
+    if meta::deleting(pod) {
+        Some(format!("pod {name} is being deleted, cannot be assigned to a host"))
+    } else if !assigned.is_empty() {
+        Some(format!("pod {name} is already assigned to node {assigned:?}"))
+    } else if pod["spec"]["schedulingGates"].as_array().is_some_and(|gates| !gates.is_empty()) {
+        Some(format!("pod {name} has non-empty .spec.schedulingGates"))
+    } else {
+        None
+    }
+}
+
+fn set_node(pod: &mut Value, node: &str, binding: &Value, now: &str) {
+    pod["spec"]["nodeName"] = json!(node);
+    for field in ["labels", "annotations"] {
+        for (key, value) in binding["metadata"][field].as_object().into_iter().flatten() {
+            pod["metadata"][field][key.as_str()] = value.clone();
+        }
+    }
+    let condition = json!({"type": "PodScheduled", "status": "True", "lastProbeTime": null, "lastTransitionTime": now});
+    let mut conditions: Vec<Value> = pod["status"]["conditions"].as_array().cloned().unwrap_or_default();
+    conditions.retain(|condition| condition["type"] != "PodScheduled");
+    conditions.push(condition);
+    pod["status"]["conditions"] = Value::Array(conditions);
+}
